@@ -19,7 +19,7 @@ use super::output::{OutputFormat, json_text};
 use super::status::columns;
 use super::{drill_report, errors, record};
 use domicile_api::names;
-use domicile_operator::common::envelopes::KeptEnvelopes;
+use domicile_operator::common::envelopes::StoredEnvelopes;
 use domicile_rules::residency::attestation::chain::{
     self, Broken, Checked, Export, KnownElsewhere,
 };
@@ -92,8 +92,8 @@ pub async fn attest(
              Attested condition with `kubectl domicile status {store}`"
         );
     };
-    let kept = KeptEnvelopes::of(&found)
-        .entries()
+    let kept = StoredEnvelopes::from_config_map(&found)
+        .parse()
         .with_context(|| format!("failed to parse the attestations in ConfigMap {name}"))?;
     let export = Export::new(kept.envelopes, &kept.keys);
     let checked = chain::verify(&export, &KnownElsewhere::default());

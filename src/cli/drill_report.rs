@@ -21,7 +21,7 @@ use serde_json::json;
 
 use super::errors;
 use domicile_api::names;
-use domicile_operator::common::envelopes::KeptEnvelopes;
+use domicile_operator::common::envelopes::StoredEnvelopes;
 use domicile_rules::drill::reports::{self, CheckedReport, ReportFile};
 use domicile_rules::residency::attestation::chain::KnownElsewhere;
 use domicile_rules::residency::attestation::seal::{Envelope, PublicKey};
@@ -75,8 +75,8 @@ pub async fn run(
              List the drills with `kubectl get failoverdrills -A`"
         );
     };
-    let kept = KeptEnvelopes::of(&found)
-        .entries()
+    let kept = StoredEnvelopes::from_config_map(&found)
+        .parse()
         .with_context(|| format!("failed to parse the drill reports in ConfigMap {name}"))?;
     answer(&name, &kept.envelopes, &kept.keys, args.number, out)
 }

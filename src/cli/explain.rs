@@ -122,7 +122,7 @@ fn rules(
     agreed: &Configuration<Voter>,
 ) -> Vec<(&'static str, String)> {
     let mut all = Vec::new();
-    if let Some(leader) = primary::of(store) {
+    if let Some(leader) = primary::current(store) {
         let place = status
             .instances
             .iter()

@@ -21,7 +21,7 @@ use super::status::columns;
 use domicile_api::conditions::{self, reasons};
 use domicile_api::rights_workflow::{RightsWorkflowStatus, Scaling};
 use domicile_api::{RightsWorkflow, labels};
-use domicile_operator::workflow::scaling::pools::{self, FoundPool};
+use domicile_operator::workflow::scaling::pools::{self, ObservedPool};
 
 /// A workflow and its worker Deployments.
 #[derive(Clone, Debug)]
@@ -61,7 +61,7 @@ pub fn render(picture: &Picture, now: Timestamp) -> String {
     let found = picture
         .deployments
         .as_ref()
-        .map(|all| pools::find(workflow, all, &BTreeSet::new()));
+        .map(|all| pools::observe_pools(workflow, all, &BTreeSet::new()));
     let mut page = Page::default();
     page.line(format!(
         "{}/{}  {}",
@@ -109,7 +109,7 @@ pub fn to_json(picture: &Picture) -> Value {
     let found = picture
         .deployments
         .as_ref()
-        .map(|all| pools::find(workflow, all, &BTreeSet::new()));
+        .map(|all| pools::observe_pools(workflow, all, &BTreeSet::new()));
     let backlog = status.backlog.as_ref().map(|backlog| {
         let late = is_projection_current(&status).then_some(backlog.projected_late);
         json!({ "open": backlog.open, "nearestDeadline": backlog.nearest_deadline.as_ref().map(|at| at.0), "projectedLate": late })
@@ -186,7 +186,7 @@ fn condition<'a>(
 fn table(
     workflow: &RightsWorkflow,
     status: &RightsWorkflowStatus,
-    found: Option<&[FoundPool]>,
+    found: Option<&[ObservedPool]>,
 ) -> Vec<[String; 7]> {
     let head = [
         "REGION", "NEEDED", "DESIRED", "REPLICAS", "READY", "MIN", "MAX",
@@ -243,7 +243,7 @@ fn said(status: &RightsWorkflowStatus) -> Vec<String> {
 fn to_do(
     workflow: &RightsWorkflow,
     status: &RightsWorkflowStatus,
-    found: Option<&[FoundPool]>,
+    found: Option<&[ObservedPool]>,
 ) -> Vec<String> {
     let (name, namespace) = (
         workflow.name_any(),
@@ -299,7 +299,7 @@ fn to_do(
         ));
     }
     if is(conditions::SCALED, reasons::SET_ELSEWHERE) {
-        let foreign = found.into_iter().flatten().filter(|f| f.owner.is_some());
+        let foreign = found.into_iter().flatten().filter(|f| f.external_manager.is_some());
         let regions: Vec<&str> = foreign.map(|f| f.pool.region.as_str()).collect();
         let regions = if regions.is_empty() {
             "REGION".to_owned()

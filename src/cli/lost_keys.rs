@@ -16,7 +16,7 @@ use super::promote_and_fence::set;
 use super::watch::await_condition;
 use domicile_api::conditions;
 use domicile_api::{RightsWorkflow, labels};
-use domicile_operator::workflow::lost_keys::word;
+use domicile_operator::workflow::lost_keys::confirmation_code;
 
 /// Time allowed for the gateways to drain and for the operator to generate new keys.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -79,7 +79,7 @@ pub async fn accept(
 fn losses(workflow: &RightsWorkflow) -> anyhow::Result<(String, String)> {
     let status = workflow.status.clone().unwrap_or_default();
     let condition = of_keys(&status.conditions);
-    let Some((condition, word)) = condition.and_then(|c| Some((c, word(c)?))) else {
+    let Some((condition, word)) = condition.and_then(|c| Some((c, confirmation_code(c)?))) else {
         let name = workflow.name_any();
         let Some(condition) = condition else {
             bail!(

@@ -21,8 +21,8 @@ use super::watch::await_condition;
 use domicile_api::instance_status::Status;
 use domicile_api::privacy_data_store::InstanceStatus;
 use domicile_api::{PrivacyDataStore, labels};
-use domicile_operator::store::annotations::fenced;
-use domicile_operator::store::successor::{best, missing_slots, obstacle};
+use domicile_operator::store::annotations::is_fenced;
+use domicile_operator::store::successor::{best_switchover_target, count_missing_slots, switchover_blocker};
 use domicile_operator::store::{elsewhere, primary};
 
 /// How long a command waits for the requested change.
@@ -114,10 +114,10 @@ pub async fn promote(
     if args.accept_data_loss {
         return Box::pin(accept_loss(client, namespace, store, args)).await;
     }
-    let before = primary::of(&store).map(|l| (l.name.to_owned(), l.term));
+    let before = primary::current(&store).map(|l| (l.name.to_owned(), l.term));
     let target = match args.instance {
         Some(target) => target,
-        None => best(&store).map(str::to_owned).context(
+        None => best_switchover_target(&store).map(str::to_owned).context(
             "no ready standby is eligible to be primary; run `kubectl domicile explain` for details",
         )?,
     };
@@ -128,17 +128,17 @@ pub async fn promote(
         return Ok(format!("{target} is already the primary\n"));
     }
     if let Some((far, _)) = &before
-        && elsewhere::entry(&store, far).is_some()
+        && elsewhere::remote_status(&store, far).is_some()
     {
         bail!(
             "primary {far} is in another Kubernetes cluster; request the switchover in that cluster"
         );
     }
     let all_clusters = store.seen_everywhere();
-    if let Some(why) = obstacle(&all_clusters, &target) {
+    if let Some(why) = switchover_blocker(&all_clusters, &target) {
         bail!("cannot promote {target}: {why}");
     }
-    let missing = missing_slots(&all_clusters, &target);
+    let missing = count_missing_slots(&all_clusters, &target);
     if missing > 0 {
         eprintln!(
             "warning: {target} lacks {missing} of the primary's failover slots. The switchover waits briefly for these slots to be \
@@ -150,7 +150,7 @@ pub async fn promote(
     let wanted = target.clone();
     let over = move |store: Option<&PrivacyDataStore>| {
         store.is_none_or(|s| {
-            let there = primary::of(s).is_some_and(|l| l.name == wanted);
+            let there = primary::current(s).is_some_and(|l| l.name == wanted);
             there || s.annotations().get(labels::PROMOTE) != Some(&wanted)
         })
     };
@@ -167,7 +167,7 @@ pub async fn promote(
                     "the promotion was requested, but watching the store for the result failed",
                 )?
                 .context("the store was deleted during the promotion")?;
-            let reached = primary::of(&store).filter(|l| l.name == target);
+            let reached = primary::current(&store).filter(|l| l.name == target);
             let Some(leader) = reached else {
                 bail!(
                     "the switchover to {target} was rejected; see `kubectl describe pds {name}` for the reason"
@@ -245,7 +245,7 @@ fn furthest(store: &PrivacyDataStore, seen: &[(String, Result<Status, String>)])
     seen.iter()
         .filter(|(name, _)| {
             let entry = entries(store).iter().find(|e| e.name == *name);
-            entry.is_some_and(|e| e.may_be_primary == Some(true)) && !fenced(store, name)
+            entry.is_some_and(|e| e.may_be_primary == Some(true)) && !is_fenced(store, name)
         })
         .filter_map(|(name, status)| {
             let at = status
@@ -268,7 +268,7 @@ async fn accept_loss(
 ) -> anyhow::Result<String> {
     let name = store.name_any();
     if store.status.as_ref().is_some_and(serves) {
-        let primary = primary::of(&store).map(|l| l.name.to_owned());
+        let primary = primary::current(&store).map(|l| l.name.to_owned());
         bail!(
             "primary {} is available, so a forced promotion is not needed; run the command without --accept-data-loss",
             primary.unwrap_or_default()
@@ -320,7 +320,7 @@ async fn accept_loss(
     })
     .await?;
     let over = move |store: Option<&PrivacyDataStore>| {
-        store.is_none_or(|s| primary::of(s).is_some_and(|l| l.term > term))
+        store.is_none_or(|s| primary::current(s).is_some_and(|l| l.term > term))
     };
     match tokio::time::timeout(PATIENCE, await_condition(api, &name, over)).await {
         Err(_) => {
@@ -337,7 +337,7 @@ async fn accept_loss(
                     "the promotion was requested, but watching the store for the result failed",
                 )?
                 .context("the store was deleted during the promotion")?;
-            if let Some(leader) = primary::of(&store) {
+            if let Some(leader) = primary::current(&store) {
                 let _ = writeln!(
                     out,
                     "{} is now the primary (term {})",

@@ -53,10 +53,10 @@ pub async fn run(
 
 /// Returns the instance to connect to: `requested` if it is given, otherwise the primary.
 pub(super) fn instance(store: &PrivacyDataStore, named: Option<&str>) -> anyhow::Result<String> {
-    let primary = primary::of(store).map(|l| l.name);
+    let primary = primary::current(store).map(|l| l.name);
     if let (None, Some(far)) = (
         named,
-        primary.and_then(|name| elsewhere::entry(store, name)),
+        primary.and_then(|name| elsewhere::remote_status(store, name)),
     ) {
         bail!(
             "primary {} is in another Kubernetes cluster; use that cluster's context, or select a local standby with --instance",

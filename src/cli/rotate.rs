@@ -14,7 +14,7 @@ use super::status::get;
 use super::watch::await_condition;
 use domicile_api::conditions::{self, reasons};
 use domicile_api::{PrivacyDataStore, labels};
-use domicile_operator::store::rotation::clients_have;
+use domicile_operator::store::rotation::parse_grace_period;
 
 /// How long to wait for the operator to start the rotation.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -35,7 +35,7 @@ pub async fn rotate(
     name: &str,
     args: Rotate,
 ) -> anyhow::Result<String> {
-    clients_have(&args.clients_have).map_err(|why| anyhow!("--clients-have: {why}"))?;
+    parse_grace_period(&args.clients_have).map_err(|why| anyhow!("--clients-have: {why}"))?;
     let store = get(&client, namespace, name).await?;
     if let Some((reason, message)) = certified(&store)
         && reason == reasons::ROTATING

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use domicile_api::{PrivacyDataStore, names};
 use domicile_operator::common::certificates::{self, keys};
 use domicile_operator::store::app_secret;
-use domicile_operator::store::shared_secret::{PASSWORD, SEED, key_of, new_seed};
+use domicile_operator::store::shared_secret::{APP_PASSWORD_KEY, SEED_KEY, role_password_key, new_seed};
 
 /// Returns the Secret as YAML. If the store already references a shared Secret that exists, its
 /// contents are returned unchanged.
@@ -34,21 +34,21 @@ pub async fn shared_secret(client: Client, namespace: &str, name: &str) -> anyho
     {
         return write(&named.name, texts(&found));
     }
-    let mut content = BTreeMap::from([(SEED.to_owned(), new_seed())]);
+    let mut content = BTreeMap::from([(SEED_KEY.to_owned(), new_seed())]);
     let authority = match read(&names::ca_secret(name)).await? {
-        Some(found) if store.is_some() => certificates::pair(&found, keys::ACTIVE)?,
-        _ => certificates::new_authority(name, namespace, Timestamp::now())?,
+        Some(found) if store.is_some() => certificates::read_cert_key_pair(&found, keys::ACTIVE)?,
+        _ => certificates::generate_ca(name, namespace, Timestamp::now())?,
     };
     content.insert(keys::ACTIVE.0.to_owned(), authority.certificate);
     content.insert(keys::ACTIVE.1.to_owned(), authority.key);
     if let Some(store) = &store {
         let roles = store.spec.roles.iter();
-        let roles = roles.map(|r| (key_of(&r.name), names::role_secret(name, &r.name)));
-        let application = (PASSWORD.to_owned(), names::app_secret(name));
+        let roles = roles.map(|r| (role_password_key(&r.name), names::role_secret(name, &r.name)));
+        let application = (APP_PASSWORD_KEY.to_owned(), names::app_secret(name));
         for (key, secret) in roles.chain([application]) {
             let password = read(&secret)
                 .await?
-                .map(|s| app_secret::password(&s, app_secret::PASSWORD));
+                .map(|s| app_secret::read_password(&s, app_secret::PASSWORD_KEY));
             if let Some(password) = password.transpose().map_err(anyhow::Error::msg)?.flatten() {
                 content.insert(key, password);
             }

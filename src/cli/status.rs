@@ -78,7 +78,7 @@ async fn read_picture(client: Client, namespace: &str, name: &str) -> anyhow::Re
         _ => None,
     };
     let primary = match store.status.as_ref().and_then(|s| s.primary.clone()) {
-        Some(primary) if elsewhere::entry(&store, &primary).is_some() => Err(format!(
+        Some(primary) if elsewhere::remote_status(&store, &primary).is_some() => Err(format!(
             "primary {primary} is in another Kubernetes cluster; run this command there to see the replication lag"
         )),
         Some(primary) => ask(&client, namespace, &primary).await,
@@ -177,7 +177,7 @@ pub fn render(picture: &Picture) -> String {
     out.push('\n');
     let mut all = store.seen_everywhere().status.unwrap_or_default().instances;
     for far in &mut all {
-        if elsewhere::entry(store, &far.name).is_some() {
+        if elsewhere::remote_status(store, &far.name).is_some() {
             far.node = Some("(another cluster)".to_owned());
         }
     }
@@ -227,7 +227,7 @@ pub fn to_json(picture: &Picture) -> Value {
 
 fn instance_json(picture: &Picture, instance: &InstanceStatus) -> Value {
     let stale = is_stale(&picture.store, instance);
-    let remote = elsewhere::entry(&picture.store, &instance.name).is_some();
+    let remote = elsewhere::remote_status(&picture.store, &instance.name).is_some();
     let mut replicas = picture
         .primary
         .iter()
@@ -303,7 +303,7 @@ fn is_stale(store: &PrivacyDataStore, instance: &InstanceStatus) -> bool {
     match instance.ready {
         Some(true) => instance.term.is_some() && instance.term < store_term,
         Some(false) => false,
-        None => elsewhere::entry(store, &instance.name).is_some(),
+        None => elsewhere::remote_status(store, &instance.name).is_some(),
     }
 }
 

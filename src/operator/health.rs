@@ -15,12 +15,12 @@ use super::metrics::Metrics;
 
 /// The state that the HTTP handlers share.
 #[derive(Clone)]
-pub struct Health {
+pub struct HealthState {
     ready: Arc<AtomicBool>,
     metrics: Metrics,
 }
 
-impl Health {
+impl HealthState {
     /// Creates the state of a process that is not ready yet.
     #[must_use]
     pub fn new(metrics: Metrics) -> Self {
@@ -31,7 +31,7 @@ impl Health {
     }
 
     /// Marks the process as ready. Call this once the caches have synced.
-    pub fn ready(&self) {
+    pub fn set_ready(&self) {
         self.ready.store(true, Ordering::Relaxed);
     }
 }
@@ -39,21 +39,21 @@ impl Health {
 /// Binds `address` and returns the server future, which the caller must drive.
 pub async fn serve(
     address: SocketAddr,
-    health: Health,
+    health: HealthState,
 ) -> anyhow::Result<impl Future<Output = std::io::Result<()>>> {
     let listener = tokio::net::TcpListener::bind(address).await?;
     Ok(async move { axum::serve(listener, router(health)).await })
 }
 
-fn router(health: Health) -> Router {
+fn router(health: HealthState) -> Router {
     Router::new()
         .route("/livez", get(|| async { "ok" }))
-        .route("/readyz", get(ready))
-        .route("/metrics", get(metrics))
+        .route("/readyz", get(handle_readyz))
+        .route("/metrics", get(handle_metrics))
         .with_state(health)
 }
 
-async fn ready(State(health): State<Health>) -> (StatusCode, &'static str) {
+async fn handle_readyz(State(health): State<HealthState>) -> (StatusCode, &'static str) {
     if health.ready.load(Ordering::Relaxed) {
         (StatusCode::OK, "ok")
     } else {
@@ -64,6 +64,6 @@ async fn ready(State(health): State<Health>) -> (StatusCode, &'static str) {
     }
 }
 
-async fn metrics(State(health): State<Health>) -> Response {
-    domicile_shared::telemetry::metrics(health.metrics.text(jiff::Timestamp::now()))
+async fn handle_metrics(State(health): State<HealthState>) -> Response {
+    domicile_shared::telemetry::metrics(health.metrics.render(jiff::Timestamp::now()))
 }

@@ -29,20 +29,20 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-use backup::location::Locations;
-use backup::metrics::{BackupMetrics, Shown};
-use backup::store::Backups;
-use common::context::{Context, Metrics, Triggers};
-use common::settings::{Forbearance, Settings};
+use backup::location::LocationController;
+use backup::metrics::{BackupMetrics, SharedStoreCache};
+use backup::store::BackupController;
+use common::context::{Context, Metrics, ReconcileTrigger};
+use common::settings::{EnforcementLimits, Settings};
 use domicile_api::secrets::SecretRef;
 use drills::metrics::DrillMetrics;
 use store::attest::Attestor;
 use store::metrics::StoreMetrics;
-use store::stores::Stores;
-use workflow::backlog::Backlogs;
+use store::stores::StoreControllerState;
+use workflow::backlog::BacklogCache;
 use workflow::metrics::WorkerMetrics;
-use workflow::scaling::known_workflows::Standings;
-use workflow::workflows::Workflows;
+use workflow::scaling::known_workflows::ScalingCache;
+use workflow::workflows::WorkflowControllerState;
 
 /// Command-line options of the operator.
 #[derive(Clone, Debug, clap::Args)]
@@ -91,7 +91,7 @@ pub struct Args {
 }
 
 /// The name of the leader election Lease.
-const LEASE: &str = "domicile-operator";
+const LEASE_NAME: &str = "domicile-operator";
 /// How long other replicas wait for an unrenewed Lease. The leader stops earlier, at
 /// [`RENEW_DEADLINE`].
 const LEASE_DURATION: Duration = Duration::from_secs(15);
@@ -108,19 +108,19 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
         .context("failed to load the Kubernetes client configuration (kubeconfig or in-cluster)")?;
     config.connect_timeout = Some(Duration::from_secs(5));
     let client = Client::try_from(config)?;
-    let standings = Arc::<Standings>::default();
-    let shown = Shown::default();
-    let drills_shown = drills::metrics::Shown::default();
-    let metrics = Metrics::with([
-        Box::new(WorkerMetrics(standings.clone())) as Box<dyn Collector>,
-        Box::new(BackupMetrics(shown.clone())),
-        Box::new(DrillMetrics(drills_shown.clone())),
-        Box::new(StoreMetrics(shown.clone())),
+    let scaling_state = Arc::<ScalingCache>::default();
+    let store_cache = SharedStoreCache::default();
+    let drill_cache = drills::metrics::SharedDrillCache::default();
+    let metrics = Metrics::with_collectors([
+        Box::new(WorkerMetrics(scaling_state.clone())) as Box<dyn Collector>,
+        Box::new(BackupMetrics(store_cache.clone())),
+        Box::new(DrillMetrics(drill_cache.clone())),
+        Box::new(StoreMetrics(store_cache.clone())),
     ]);
-    let health = health::Health::new(metrics.clone());
+    let health = health::HealthState::new(metrics.clone());
     let server = health::serve(args.http, health.clone()).await?;
 
-    let (changed, counted) = (Triggers::default(), Triggers::default());
+    let (placement_changed, references_changed) = (ReconcileTrigger::default(), ReconcileTrigger::default());
     let identity = args
         .identity
         .clone()
@@ -128,16 +128,16 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
         .context("failed to determine the leader election identity: set --identity or the HOSTNAME environment variable")?;
     let service_host = std::env::var("KUBERNETES_SERVICE_HOST").unwrap_or_default();
     let work = async {
-        let caches = geography::start(&client, &args.cluster, &changed, &counted).await?;
-        let references = Arc::new(geography::References {
+        let caches = geography::start_watches(&client, &args.cluster, &placement_changed, &references_changed).await?;
+        let references = Arc::new(geography::ReferenceCaches {
             stores: caches.stores,
             workflows: caches.workflows,
             namespaces: caches.namespaces,
-            admission: caches.admission,
+            admission_policies: caches.admission_policies,
             bindings: caches.bindings,
         });
         let reporter = Reporter {
-            controller: common::owned_objects::REPORTER.into(),
+            controller: common::owned_objects::EVENT_REPORTER.into(),
             instance: Some(identity.clone()),
         };
         let ctx = Arc::new(Context {
@@ -150,62 +150,62 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
                 image: args.image.clone(),
                 ipv6: service_host.contains(':'),
                 assigned_users: args.assigned_users,
-                open_network: args.open_network,
-                without_drills: args.without_drills,
+                create_network_policies: args.open_network,
+                drills_disabled: args.without_drills,
                 pull_secrets: args
                     .pull_secrets
                     .iter()
                     .map(|name| SecretRef { name: name.clone() })
                     .collect(),
                 cluster: args.cluster.clone(),
-                forbearance: Forbearance {
+                enforcement_limits: EnforcementLimits {
                     grace: args.residency_grace,
-                    most_stopped: args.residency_most_stopped,
+                    max_stopped_percent: args.residency_most_stopped,
                 },
             },
             metrics: metrics.clone(),
-            passes: tokio::sync::Semaphore::new(store::CONCURRENCY),
+            reconcile_permits: tokio::sync::Semaphore::new(store::MAX_CONCURRENT_RECONCILES),
             identity: identity.clone(),
             namespace: args.lease_namespace.clone(),
         });
-        let stores = Arc::new(Stores::new(
+        let stores = Arc::new(StoreControllerState::new(
             ctx.clone(),
             references.stores.clone(),
             Attestor::default(),
         ));
-        let locations = Arc::new(Locations::new(ctx.clone()));
-        let workflows = Arc::new(Workflows {
+        let locations = Arc::new(LocationController::new(ctx.clone()));
+        let workflows = Arc::new(WorkflowControllerState {
             ctx: ctx.clone(),
-            backlogs: Backlogs::default(),
-            standings: standings.clone(),
+            backlogs: BacklogCache::default(),
+            scaling: scaling_state.clone(),
         });
-        let backups = Arc::new(Backups::new(references.clone(), workflows.clone()));
-        health.ready();
+        let backups = Arc::new(BackupController::new(references.clone(), workflows.clone()));
+        health.set_ready();
         tracing::info!(%identity, "waiting to acquire the leader lease");
         let election = k8s_controller::LeaderElection::new(
             client.clone(),
             &args.lease_namespace,
-            LEASE,
+            LEASE_NAME,
             &identity,
         )
         .with_lease_duration(LEASE_DURATION)
         .with_renew_deadline(RENEW_DEADLINE)
         .with_retry_period(RETRY_PERIOD);
-        let lead = async {
+        let run_controllers = async {
             tracing::info!(%identity, "acquired the leader lease; starting the controllers");
-            metrics.leads();
-            shown.get_or_init(|| references.stores.clone());
+            metrics.set_leader();
+            store_cache.get_or_init(|| references.stores.clone());
             tokio::join!(
-                geography::run(ctx.clone(), references.clone(), counted.clone()),
-                store::run(stores.clone(), references.clone(), changed.clone()),
-                workflow::run(workflows.clone(), references.clone(), changed.clone()),
-                backup::location::run(locations.clone(), changed.clone()),
+                geography::run(ctx.clone(), references.clone(), references_changed.clone()),
+                store::run(stores.clone(), references.clone(), placement_changed.clone()),
+                workflow::run(workflows.clone(), references.clone(), placement_changed.clone()),
+                backup::location::run(locations.clone(), placement_changed.clone()),
                 backup::store::run(backups.clone()),
-                drills::run(ctx.clone(), references.clone(), drills_shown.clone()),
+                drills::run(ctx.clone(), references.clone(), drill_cache.clone()),
             );
         };
         tokio::select! {
-            led = election.with_lease(lead) => match led {
+            outcome = election.with_lease(run_controllers) => match outcome {
                 Some(_) => anyhow::bail!("the controllers stopped unexpectedly"),
                 None => anyhow::bail!("leadership lost: exiting because another operator replica may now hold the leader lease"),
             },
@@ -218,7 +218,7 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
         }
     };
     tokio::select! {
-        done = work => done,
-        served = server => served.context("the health and metrics server failed"),
+        result = work => result,
+        server_result = server => server_result.context("the health and metrics server failed"),
     }
 }

@@ -24,7 +24,7 @@ struct StoreLabels {
 }
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct ResidenceLabels {
+struct ViolationLabels {
     namespace: String,
     store: String,
     policy: String,
@@ -41,13 +41,13 @@ struct DriftLabels {
 }
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct PassLabels {
+struct ReconcileLabels {
     outcome: &'static str,
 }
 
 /// The result of checking a store's data copies against its residency policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Residence {
+pub struct ResidencySummary {
     /// The name of the policy.
     pub policy: String,
     /// The basis of the policy, such as a statute or a contract.
@@ -57,36 +57,36 @@ pub struct Residence {
     /// The number of instances that keep running after a rule change forbade their location.
     pub tolerated: usize,
     /// The number of stopped instances whose volumes are retained in a forbidden location.
-    pub kept: usize,
+    pub retained: usize,
     /// The number of unauthorized replication clients.
-    pub strangers: usize,
+    pub unauthorized_clients: usize,
     /// The number of copies whose location cannot be verified.
     pub unknown: usize,
     /// Since when an instance has been running in violation of the policy.
-    pub since: Option<Timestamp>,
+    pub violating_since: Option<Timestamp>,
 }
 
-type Key = (String, String);
+type StoreKey = (String, String);
 
 /// Per-store state, keyed by namespace and name.
 #[derive(Default)]
-struct Known {
+struct StoreStates {
     /// The number of consecutive failed reconciliations, which determines the backoff.
-    failures: HashMap<Key, u32>,
+    failures: HashMap<StoreKey, u32>,
     /// The latest residency check. `None` if the store was not checked against a policy.
-    residences: BTreeMap<Key, Option<Residence>>,
+    residency: BTreeMap<StoreKey, Option<ResidencySummary>>,
 }
 
 /// The operator's metrics. Clones share the same state.
 #[derive(Clone)]
 pub struct Metrics {
     registry: Arc<Registry>,
-    known: Arc<Mutex<Known>>,
-    leading: Gauge,
-    passes: Family<PassLabels, Counter>,
-    violations: Family<ResidenceLabels, Gauge>,
+    stores: Arc<Mutex<StoreStates>>,
+    is_leader: Gauge,
+    reconciliations: Family<ReconcileLabels, Counter>,
+    violations: Family<ViolationLabels, Gauge>,
     drift: Family<DriftLabels, Gauge>,
-    judged: Family<StoreLabels, Gauge>,
+    residency_checked: Family<StoreLabels, Gauge>,
     fenced: Family<StoreLabels, Counter>,
     erased: Family<StoreLabels, Counter>,
 }
@@ -99,80 +99,80 @@ impl std::fmt::Debug for Metrics {
 
 impl Default for Metrics {
     fn default() -> Self {
-        Self::with([])
+        Self::with_collectors([])
     }
 }
 
 impl Metrics {
     /// Creates the metrics and registers additional collectors, which run on each scrape.
     #[must_use]
-    pub fn with(collectors: impl IntoIterator<Item = Box<dyn Collector>>) -> Self {
-        let mut r = Registry::with_prefix("domicile");
-        let m = Self {
+    pub fn with_collectors(collectors: impl IntoIterator<Item = Box<dyn Collector>>) -> Self {
+        let mut registry = Registry::with_prefix("domicile");
+        let metrics = Self {
             registry: Arc::default(),
-            known: Arc::default(),
-            leading: Gauge::default(),
-            passes: Family::default(),
+            stores: Arc::default(),
+            is_leader: Gauge::default(),
+            reconciliations: Family::default(),
             violations: Family::default(),
             drift: Family::default(),
-            judged: Family::default(),
+            residency_checked: Family::default(),
             fenced: Family::default(),
             erased: Family::default(),
         };
-        r.register(
+        registry.register(
             "operator_leading",
             "1 if this operator replica is the leader, otherwise 0",
-            m.leading.clone(),
+            metrics.is_leader.clone(),
         );
-        r.register(
+        registry.register(
             "operator_passes",
             "Number of store reconciliations, by outcome",
-            m.passes.clone(),
+            metrics.reconciliations.clone(),
         );
-        r.register(
+        registry.register(
             "residency_violations",
             "Number of residency violations, by kind: running (instances in a region that is not permitted), tolerated (instances \
              still running after a change of the residency rules), kept (PVCs in a region that is not permitted), stranger \
              (unauthorized replication clients), unknown (instances or volumes whose location cannot be verified)",
-            m.violations.clone(),
+            metrics.violations.clone(),
         );
-        r.register_with_unit(
+        registry.register_with_unit(
             "placement_drift",
             "Seconds for which an instance of the store has been running in violation of the residency policy. 0 if no running \
              instance violates it",
             Unit::Seconds,
-            m.drift.clone(),
+            metrics.drift.clone(),
         );
-        r.register(
+        registry.register(
             "residency_judged",
             "1 if the last reconciliation checked the store against its residency policy, 0 if the store is paused or has no usable policy",
-            m.judged.clone(),
+            metrics.residency_checked.clone(),
         );
-        r.register(
+        registry.register(
             "residency_fenced",
             "Number of instances fenced because they violated the residency policy",
-            m.fenced.clone(),
+            metrics.fenced.clone(),
         );
-        r.register(
+        registry.register(
             "residency_erased",
             "Number of PVCs deleted because they violated the residency policy",
-            m.erased.clone(),
+            metrics.erased.clone(),
         );
         for collector in collectors {
-            r.register_collector(collector);
+            registry.register_collector(collector);
         }
         Self {
-            registry: Arc::new(r),
-            ..m
+            registry: Arc::new(registry),
+            ..metrics
         }
     }
 }
 
-fn int(n: usize) -> i64 {
+fn gauge_value(n: usize) -> i64 {
     i64::try_from(n).unwrap_or(i64::MAX)
 }
 
-fn basis(basis: Basis) -> &'static str {
+fn basis_label(basis: Basis) -> &'static str {
     match basis {
         Basis::Policy => "Policy",
         Basis::Contract => "Contract",
@@ -180,7 +180,7 @@ fn basis(basis: Basis) -> &'static str {
     }
 }
 
-fn store(namespace: &str, name: &str) -> StoreLabels {
+fn store_labels(namespace: &str, name: &str) -> StoreLabels {
     StoreLabels {
         namespace: namespace.to_owned(),
         store: name.to_owned(),
@@ -188,100 +188,100 @@ fn store(namespace: &str, name: &str) -> StoreLabels {
 }
 
 impl Metrics {
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_stores(&self) -> MutexGuard<'_, StoreStates> {
+        self.stores.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records that this replica has become the leader.
-    pub fn leads(&self) {
-        self.leading.set(1);
+    pub fn set_leader(&self) {
+        self.is_leader.set(1);
     }
 
     /// Counts a successful reconciliation and resets the store's consecutive failures.
     pub fn count_success(&self, namespace: &str, name: &str) {
         let outcome = "succeeded";
-        self.passes.get_or_create(&PassLabels { outcome }).inc();
+        self.reconciliations.get_or_create(&ReconcileLabels { outcome }).inc();
         let key = (namespace.to_owned(), name.to_owned());
-        self.known().failures.remove(&key);
+        self.lock_stores().failures.remove(&key);
     }
 
     /// Counts a failed reconciliation and returns the store's number of consecutive failures.
     pub fn count_failure(&self, namespace: &str, name: &str) -> u32 {
         let outcome = "failed";
-        self.passes.get_or_create(&PassLabels { outcome }).inc();
+        self.reconciliations.get_or_create(&ReconcileLabels { outcome }).inc();
         let key = (namespace.to_owned(), name.to_owned());
-        let mut known = self.known();
-        let count = known.failures.entry(key).or_default();
+        let mut stores = self.lock_stores();
+        let count = stores.failures.entry(key).or_default();
         *count = count.saturating_add(1);
         *count
     }
 
     /// Records the result of a store's residency check.
-    pub fn record_residence(&self, namespace: &str, name: &str, residence: Option<Residence>) {
+    pub fn record_residency(&self, namespace: &str, name: &str, summary: Option<ResidencySummary>) {
         let key = (namespace.to_owned(), name.to_owned());
-        self.known().residences.insert(key, residence);
+        self.lock_stores().residency.insert(key, summary);
     }
 
     /// Counts the instances that were fenced and the PVCs that were deleted for residency
     /// violations.
-    pub fn count_stopped_and_erased(&self, namespace: &str, name: &str, fenced: u64, erased: u64) {
-        let of = store(namespace, name);
-        for (family, number) in [(&self.fenced, fenced), (&self.erased, erased)] {
-            if number > 0 {
-                family.get_or_create(&of).inc_by(number);
+    pub fn count_fenced_and_erased(&self, namespace: &str, name: &str, fenced: u64, erased: u64) {
+        let labels = store_labels(namespace, name);
+        for (family, count) in [(&self.fenced, fenced), (&self.erased, erased)] {
+            if count > 0 {
+                family.get_or_create(&labels).inc_by(count);
             }
         }
     }
 
     /// Removes all series and state of a deleted store.
-    pub fn forget(&self, namespace: &str, name: &str) {
+    pub fn remove_store(&self, namespace: &str, name: &str) {
         let key = (namespace.to_owned(), name.to_owned());
-        let of = store(namespace, name);
-        self.fenced.remove(&of);
-        self.erased.remove(&of);
-        let mut known = self.known();
-        known.failures.remove(&key);
-        known.residences.remove(&key);
+        let labels = store_labels(namespace, name);
+        self.fenced.remove(&labels);
+        self.erased.remove(&labels);
+        let mut stores = self.lock_stores();
+        stores.failures.remove(&key);
+        stores.residency.remove(&key);
     }
 
     /// Encodes all metrics. Durations are computed relative to `now`.
     #[must_use]
-    pub fn text(&self, now: Timestamp) -> String {
+    pub fn render(&self, now: Timestamp) -> String {
         // Hold the lock until the end, or concurrent scrapes would clear each other's series.
-        let known = self.known();
+        let stores = self.lock_stores();
         self.violations.clear();
         self.drift.clear();
-        self.judged.clear();
-        for ((namespace, name), residence) in &known.residences {
-            let judged = self.judged.get_or_create(&store(namespace, name)).clone();
-            judged.set(i64::from(residence.is_some()));
-            let Some(found) = residence else {
+        self.residency_checked.clear();
+        for ((namespace, name), summary) in &stores.residency {
+            let checked = self.residency_checked.get_or_create(&store_labels(namespace, name)).clone();
+            checked.set(i64::from(summary.is_some()));
+            let Some(residency) = summary else {
                 continue;
             };
-            for (kind, number) in [
-                ("running", found.running),
-                ("tolerated", found.tolerated),
-                ("kept", found.kept),
-                ("stranger", found.strangers),
-                ("unknown", found.unknown),
+            for (kind, count) in [
+                ("running", residency.running),
+                ("tolerated", residency.tolerated),
+                ("kept", residency.retained),
+                ("stranger", residency.unauthorized_clients),
+                ("unknown", residency.unknown),
             ] {
-                let labels = ResidenceLabels {
+                let labels = ViolationLabels {
                     namespace: namespace.clone(),
                     store: name.clone(),
-                    policy: found.policy.clone(),
-                    basis: basis(found.basis),
+                    policy: residency.policy.clone(),
+                    basis: basis_label(residency.basis),
                     kind,
                 };
-                self.violations.get_or_create(&labels).set(int(number));
+                self.violations.get_or_create(&labels).set(gauge_value(count));
             }
             let labels = DriftLabels {
                 namespace: namespace.clone(),
                 store: name.clone(),
-                policy: found.policy.clone(),
-                basis: basis(found.basis),
+                policy: residency.policy.clone(),
+                basis: basis_label(residency.basis),
             };
             // Clamp to zero in case the clock was set back.
-            let seconds = found.since.map_or(0, |s| now.duration_since(s).as_secs());
+            let seconds = residency.violating_since.map_or(0, |s| now.duration_since(s).as_secs());
             self.drift.get_or_create(&labels).set(seconds.max(0));
         }
         let mut out = String::new();
@@ -296,34 +296,34 @@ mod tests {
     use super::*;
     use jiff::SignedDuration;
 
-    const AT: Timestamp = Timestamp::UNIX_EPOCH;
+    const START_TIME: Timestamp = Timestamp::UNIX_EPOCH;
 
-    fn outside() -> Residence {
-        Residence {
+    fn violating_summary() -> ResidencySummary {
+        ResidencySummary {
             policy: "records".into(),
             basis: Basis::Statute,
             running: 1,
-            kept: 2,
-            since: Some(AT),
-            ..Residence::default()
+            retained: 2,
+            violating_since: Some(START_TIME),
+            ..ResidencySummary::default()
         }
     }
 
     #[test]
-    fn a_violation_is_shown_with_its_policy_and_its_age_and_goes_with_its_store() {
+    fn exports_violation_with_policy_and_age_until_store_is_removed() {
         let metrics = Metrics::default();
-        metrics.leads();
-        metrics.record_residence("n", "s", Some(outside()));
-        metrics.record_residence("n", "paused", None);
-        metrics.count_stopped_and_erased("n", "s", 1, 0);
-        let text = metrics.text(AT + SignedDuration::from_secs(7));
-        let of = r#"namespace="n",store="s",policy="records",basis="Statute""#;
+        metrics.set_leader();
+        metrics.record_residency("n", "s", Some(violating_summary()));
+        metrics.record_residency("n", "paused", None);
+        metrics.count_fenced_and_erased("n", "s", 1, 0);
+        let text = metrics.render(START_TIME + SignedDuration::from_secs(7));
+        let labels = r#"namespace="n",store="s",policy="records",basis="Statute""#;
         for line in [
             "domicile_operator_leading 1".to_owned(),
-            format!("domicile_residency_violations{{{of},kind=\"running\"}} 1"),
-            format!("domicile_residency_violations{{{of},kind=\"kept\"}} 2"),
-            format!("domicile_residency_violations{{{of},kind=\"stranger\"}} 0"),
-            format!("domicile_placement_drift_seconds{{{of}}} 7"),
+            format!("domicile_residency_violations{{{labels},kind=\"running\"}} 1"),
+            format!("domicile_residency_violations{{{labels},kind=\"kept\"}} 2"),
+            format!("domicile_residency_violations{{{labels},kind=\"stranger\"}} 0"),
+            format!("domicile_placement_drift_seconds{{{labels}}} 7"),
             r#"domicile_residency_judged{namespace="n",store="s"} 1"#.to_owned(),
             r#"domicile_residency_judged{namespace="n",store="paused"} 0"#.to_owned(),
             r#"domicile_residency_fenced_total{namespace="n",store="s"} 1"#.to_owned(),
@@ -331,27 +331,27 @@ mod tests {
             assert!(text.contains(&line), "{line} in\n{text}");
         }
         // After the violation is resolved, the series remain with the value 0.
-        metrics.record_residence(
+        metrics.record_residency(
             "n",
             "s",
-            Some(Residence {
+            Some(ResidencySummary {
                 running: 0,
-                kept: 0,
-                since: None,
-                ..outside()
+                retained: 0,
+                violating_since: None,
+                ..violating_summary()
             }),
         );
-        let text = metrics.text(AT);
+        let text = metrics.render(START_TIME);
         assert!(
-            text.contains(&format!("domicile_placement_drift_seconds{{{of}}} 0")),
+            text.contains(&format!("domicile_placement_drift_seconds{{{labels}}} 0")),
             "{text}"
         );
-        metrics.forget("n", "s");
-        assert!(!metrics.text(AT).contains("store=\"s\""));
+        metrics.remove_store("n", "s");
+        assert!(!metrics.render(START_TIME).contains("store=\"s\""));
     }
 
     #[test]
-    fn failures_in_a_row_are_counted_per_store() {
+    fn counts_consecutive_failures_per_store() {
         let metrics = Metrics::default();
         assert_eq!(
             [
@@ -363,7 +363,7 @@ mod tests {
         assert_eq!(metrics.count_failure("n", "other"), 1);
         metrics.count_success("n", "s");
         assert_eq!(metrics.count_failure("n", "s"), 1);
-        let text = metrics.text(AT);
+        let text = metrics.render(START_TIME);
         assert!(
             text.contains("domicile_operator_passes_total{outcome=\"failed\"} 4"),
             "{text}"
@@ -372,12 +372,12 @@ mod tests {
 
     /// Returns the names of all metrics. Each family gets a sample first, because empty families
     /// are not encoded.
-    fn names() -> Vec<String> {
+    fn metric_names() -> Vec<String> {
         let metrics = Metrics::default();
-        metrics.record_residence("n", "s", Some(outside()));
-        metrics.count_stopped_and_erased("n", "s", 1, 1);
+        metrics.record_residency("n", "s", Some(violating_summary()));
+        metrics.count_fenced_and_erased("n", "s", 1, 1);
         metrics.count_failure("n", "s");
-        let text = metrics.text(AT);
+        let text = metrics.render(START_TIME);
         let help = text.lines().filter_map(|l| l.strip_prefix("# HELP "));
         let names: Vec<String> = help
             .filter_map(|l| Some(l.split(' ').next()?.to_owned()))
@@ -389,29 +389,29 @@ mod tests {
     #[test]
     fn every_metric_is_documented() {
         let doc = include_str!("../../docs/metrics.md");
-        for name in names() {
+        for name in metric_names() {
             assert!(doc.contains(&name), "{name} is missing in docs/metrics.md");
         }
     }
 
     /// An alert on a nonexistent metric would never fire.
     #[test]
-    fn alerts_name_metrics_that_there_are() {
+    fn alerts_reference_existing_metrics() {
         let rules = include_str!("../../charts/domicile/templates/prometheusrule.yaml");
         let mut used = 0;
-        for word in rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_') {
-            if word.starts_with("domicile_") && !word.starts_with("domicile_instance_") {
+        for token in rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_') {
+            if token.starts_with("domicile_") && !token.starts_with("domicile_instance_") {
                 used += 1;
-                let name = word.strip_suffix("_total").unwrap_or(word);
-                assert!(names().iter().any(|n| n == name), "{word}");
+                let name = token.strip_suffix("_total").unwrap_or(token);
+                assert!(metric_names().iter().any(|n| n == name), "{token}");
             }
         }
         assert!(used >= 5, "only {used}");
-        let instances = include_str!("../../docs/metrics.md");
-        for word in rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_') {
-            if word.starts_with("domicile_instance_") {
-                let name = word.strip_suffix("_total").unwrap_or(word);
-                assert!(instances.contains(name), "{word}");
+        let doc = include_str!("../../docs/metrics.md");
+        for token in rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_') {
+            if token.starts_with("domicile_instance_") {
+                let name = token.strip_suffix("_total").unwrap_or(token);
+                assert!(doc.contains(name), "{token}");
             }
         }
     }

@@ -2,8 +2,8 @@
 
 use domicile::backup::backups::Moment;
 use domicile::backup::layout::{key_end, segment};
-use domicile::operator::backup::store::catalogue::Catalogue;
-use domicile::operator::backup::store::contents::{BackupKeysSeen, Contents, Of};
+use domicile::operator::backup::store::catalogue::BackupCatalog;
+use domicile::operator::backup::store::contents::{AvailableKeys, BackupInventory, InventoryParams};
 use jiff::Timestamp;
 use nix::sys::stat::Mode;
 
@@ -12,22 +12,22 @@ use crate::bed::{Bed, Node, until};
 use crate::restore::{Backups, time};
 
 /// Returns the operator's view of the bucket, from which it writes the store's status.
-async fn operator_view(backups: &Backups) -> Contents {
-    let keys = BackupKeysSeen {
-        ends: [key_end(&backups.key.public).to_owned()].into(),
-        ..BackupKeysSeen::default()
+async fn operator_view(backups: &Backups) -> BackupInventory {
+    let keys = AvailableKeys {
+        suffixes: [key_end(&backups.key.public).to_owned()].into(),
+        ..AvailableKeys::default()
     };
-    let of = Of {
+    let of = InventoryParams {
         uid: "u-0",
-        made: None,
+        store_created_at: None,
         keep_days: 14,
         keys: &keys,
         forget: false,
     };
-    let (mut catalogue, bucket) = (Catalogue::default(), backups.minio.bucket(FOLDER));
+    let (mut catalogue, bucket) = (BackupCatalog::default(), backups.minio.bucket(FOLDER));
     let refresh = catalogue.refresh(&bucket, &of, true, Timestamp::now());
     refresh.await.unwrap();
-    catalogue.contents.unwrap()
+    catalogue.inventory.unwrap()
 }
 
 /// Commits a row, completes its WAL segment, and returns the segment's name.
@@ -84,7 +84,7 @@ async fn a_hole_left_by_a_crash_is_not_restorable_and_is_closed_after_the_restar
         panic!("not a time")
     };
     let view = operator_view(&backups).await;
-    assert!(view.gap);
+    assert!(view.has_wal_gap);
     assert!(
         matches!(view.spans[..], [span] if span.to < committed),
         "{view:?}"
@@ -102,7 +102,7 @@ async fn a_hole_left_by_a_crash_is_not_restorable_and_is_closed_after_the_restar
     })
     .await;
     until_archived(&node, &line).await;
-    assert!(!operator_view(&backups).await.gap);
+    assert!(!operator_view(&backups).await.has_wal_gap);
     let (_bed, restored, _) = backups.store(Moment::Latest, &[]).await;
     let ids = restored.app_sql("SELECT array_agg(id ORDER BY id) FROM customer");
     assert_eq!(ids.await.as_deref(), Ok("{1,2,3,4}"));

@@ -12,13 +12,13 @@ use domicile::backup::layout::{
     DONE, LINE, Line, LogObject, base_folder, base_piece, key_end, segment_name,
 };
 use domicile::buckets::Question;
-use domicile::operator::backup::location::{self, Locations};
-use domicile::operator::backup::store::{self, Backups};
+use domicile::operator::backup::location::{self, LocationController};
+use domicile::operator::backup::store::{self, BackupController};
 use domicile::operator::common::context::{Context, Metrics};
 use domicile::operator::common::settings::Settings;
-use domicile::operator::geography::References;
-use domicile::operator::workflow::backlog::Backlogs;
-use domicile::operator::workflow::workflows::Workflows;
+use domicile::operator::geography::ReferenceCaches;
+use domicile::operator::workflow::backlog::BacklogCache;
+use domicile::operator::workflow::workflows::WorkflowControllerState;
 use domicile::shared::sealing::{KeyPair, Keys};
 use jiff::Timestamp;
 use kube::Client;
@@ -208,7 +208,7 @@ impl World {
             nodes: cache(Vec::new()),
             settings: Settings::default(),
             metrics: Metrics::default(),
-            passes: tokio::sync::Semaphore::new(1),
+            reconcile_permits: tokio::sync::Semaphore::new(1),
             identity: "t".into(),
             namespace: "system".into(),
         };
@@ -220,38 +220,38 @@ impl World {
         }
     }
 
-    async fn look(&self, locations: &Locations) {
+    async fn look(&self, locations: &LocationController) {
         let location: BackupLocation = serde_json::from_value(self.server.get(LOCATION)).unwrap();
-        location::pass(locations, &location).await.unwrap();
+        location::reconcile_location(locations, &location).await.unwrap();
     }
 
     /// Reconciles the store's backups once and returns `status.backup`.
-    pub async fn pass(&self, backups: &Backups) -> Value {
+    pub async fn pass(&self, backups: &BackupController) -> Value {
         let object: PrivacyDataStore = serde_json::from_value(self.server.get(STORE)).unwrap();
-        store::pass(backups, &object).await.unwrap();
+        store::reconcile_backups(backups, &object).await.unwrap();
         self.server.get(STORE)["status"]["backup"].clone()
     }
 
-    pub fn backups(&self) -> Backups {
+    pub fn backups(&self) -> BackupController {
         let workflow = json!({
             "apiVersion": "domicile.dev/v1alpha1", "kind": "RightsWorkflow", "metadata": { "name": "readers", "namespace": "n" },
             "spec": { "ledgerRef": { "name": "s" }, "residencyPolicyRef": { "name": "p" }, "regimes": ["eu-gdpr"],
                       "identifiers": ["id"], "targets": [], "workers": { "pools": [] } },
         });
         let workflow: RightsWorkflow = serde_json::from_value(workflow).unwrap();
-        let references = References {
+        let references = ReferenceCaches {
             stores: cache(Vec::new()),
             workflows: cache(vec![workflow]),
             namespaces: cache(Vec::new()),
-            admission: cache(Vec::new()),
+            admission_policies: cache(Vec::new()),
             bindings: cache(Vec::new()),
         };
-        let workflows = Workflows {
+        let workflows = WorkflowControllerState {
             ctx: self.ctx.clone(),
-            backlogs: Backlogs::default(),
-            standings: Arc::default(),
+            backlogs: BacklogCache::default(),
+            scaling: Arc::default(),
         };
-        Backups::new(Arc::new(references), Arc::new(workflows))
+        BackupController::new(Arc::new(references), Arc::new(workflows))
     }
 
     /// Returns the decoded data of a Secret.
@@ -345,7 +345,7 @@ impl World {
 async fn a_bucket_is_tried_and_asked_only_where_somebody_vouches_for_it() {
     Box::pin(crate::bounded(async {
         let world = World::new().await;
-        let locations = Locations::new(world.ctx.clone());
+        let locations = LocationController::new(world.ctx.clone());
         world.look(&locations).await;
         let ready = || world.server.condition("Ready");
         let says = |status: &str, reason: &str| (status.to_owned(), reason.to_owned());
@@ -410,7 +410,7 @@ async fn a_bucket_is_tried_and_asked_only_where_somebody_vouches_for_it() {
 async fn a_store_has_backups_made_told_and_cleared() {
     Box::pin(crate::bounded(async {
         let world = World::new().await;
-        world.look(&Locations::new(world.ctx.clone())).await;
+        world.look(&LocationController::new(world.ctx.clone())).await;
         let backups = world.backups();
         let told = world.pass(&backups).await;
         assert_eq!(
@@ -489,7 +489,7 @@ async fn a_store_has_backups_made_told_and_cleared() {
 async fn lost_keys_are_told_and_come_back_with_their_secret() {
     Box::pin(crate::bounded(async {
         let world = World::new().await;
-        world.look(&Locations::new(world.ctx.clone())).await;
+        world.look(&LocationController::new(world.ctx.clone())).await;
         let backups = world.backups();
         let asked = world.pass(&backups).await;
         world.write(asked["wanted"]["id"].as_str().unwrap()).await;
@@ -558,7 +558,7 @@ async fn lost_keys_are_told_and_come_back_with_their_secret() {
 async fn the_recovery_key_opens_backups_and_requests_from_the_first_moment() {
     Box::pin(crate::bounded(async {
         let world = World::new().await;
-        world.look(&Locations::new(world.ctx.clone())).await;
+        world.look(&LocationController::new(world.ctx.clone())).await;
         let keys = json!({ "hash": "aGFzaA==", "epoch-2026-11-22": "ZXBvY2g=" });
         let path = format!("{SECRETS}/readers-rights-keys");
         world.server.change(&path, |secret| {
@@ -608,7 +608,7 @@ async fn rules_of_the_bucket_that_delete_backups_too_early_are_told() {
         };
         // Ignore the result: the response body is empty, which the client does not expect.
         drop(bucket.store().ask(set).await);
-        world.look(&Locations::new(world.ctx.clone())).await;
+        world.look(&LocationController::new(world.ctx.clone())).await;
         assert_eq!(world.server.get(LOCATION)["status"]["seen"]["expiresAfterDays"], 7);
         let told = world.pass(&world.backups()).await;
         assert_eq!(told["reason"], "ObjectsExpire", "{told}");
@@ -651,7 +651,7 @@ fn volume_goes(world: &World) -> bool {
 async fn the_volume_of_a_test_restore_goes_though_its_class_keeps_others() {
     Box::pin(crate::bounded(async {
         let world = World::new().await;
-        world.look(&Locations::new(world.ctx.clone())).await;
+        world.look(&LocationController::new(world.ctx.clone())).await;
         drill(&world, &json!({ "phase": "Running" }));
         world.pass(&world.backups()).await;
         assert!(volume_goes(&world));

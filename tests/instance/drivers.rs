@@ -61,7 +61,7 @@ async fn drivers_take_the_keys_that_the_documentation_says() {
         database: "app".into(),
         hosts: vec![first, second.clone()],
         service: second,
-        mount: primary.config.tls.display().to_string(),
+        mount_path: primary.config.tls.display().to_string(),
     };
     let data = secret.data(PASSWORD, "");
     let table = include_str!("../../docs/connecting.md");

@@ -449,7 +449,7 @@ async fn who_was_erased_while_backups_were_off_is_asked_of_the_store() {
         ),
         ..Secret::default()
     };
-    let (rows, all) = beside::ask(&app).await.unwrap();
+    let (rows, all) = beside::query_journal(&app).await.unwrap();
     assert_eq!((rows.rows.len(), all), (1, 1));
     backups.unwritten = Some(rows);
     let (_restored, again, record) = backups.store(moment, &[]).await;

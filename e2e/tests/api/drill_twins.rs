@@ -4,7 +4,7 @@
 use anyhow::{Context, Result, ensure};
 use domicile::api::{FailoverDrill, RightsWorkflow};
 use domicile::operator::drills::objects::metadata;
-use domicile::operator::drills::twin::twin_of;
+use domicile::operator::drills::twin::build_shadow_workflow;
 use e2e::harness::{gone, wait_for};
 use kube::Api;
 use kube::api::{DeleteParams, DynamicObject};
@@ -41,7 +41,7 @@ pub(super) async fn one_goes_with_its_drill(
             ] },
         }))
         .await?;
-    let twin = twin_of(&original, &metadata(&drill, run))?;
+    let twin = build_shadow_workflow(&original, &metadata(&drill, run))?;
     place.world.apply(&twin).await?;
     let said = json!([{
         "workflow": run, "ledger": true, "drill": true, "tables": [{ "table": "people", "delete": true }],

@@ -8,9 +8,9 @@ use domicile::api::{FailoverDrill, Region};
 use domicile::cli::attest::{self, Verify};
 use domicile::cli::drill_report::{self, DrillReport};
 use domicile::operator::common::context::{Context, Metrics};
-use domicile::operator::common::envelopes::KeptEnvelopes;
+use domicile::operator::common::envelopes::StoredEnvelopes;
 use domicile::operator::common::settings::Settings;
-use domicile::operator::drills::reports::{is_refused, keep};
+use domicile::operator::drills::reports::{is_refused, save_report};
 use domicile::rules::drill::reports::{CheckedReport, ReportFile, verify};
 use domicile::rules::residency::attestation::chain::KnownElsewhere;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
@@ -48,7 +48,7 @@ fn operator(world: &World) -> Context {
         nodes: reflector::store().0,
         settings: Settings::default(),
         metrics: Metrics::default(),
-        passes: tokio::sync::Semaphore::new(1),
+        reconcile_permits: tokio::sync::Semaphore::new(1),
         identity: "one".into(),
         namespace: "default".into(),
     }
@@ -75,7 +75,7 @@ fn record(place: &Place<'_>, day: u32, verdict: DrillVerdict) -> Result<DrillRec
 
 async fn kept(place: &Place<'_>) -> Result<Vec<CheckedReport>> {
     let maps = place.within::<ConfigMap>();
-    let kept = KeptEnvelopes::of(&maps.get("monthly-reports").await?).entries()?;
+    let kept = StoredEnvelopes::from_config_map(&maps.get("monthly-reports").await?).parse()?;
     let file = ReportFile::new(kept.envelopes, &kept.keys);
     Ok(verify(&file, &KnownElsewhere::default())?)
 }
@@ -84,21 +84,21 @@ async fn one_behind_the_other(place: &Place<'_>) -> Result<()> {
     let (one, two) = (operator(place.world), operator(place.world));
     let drill = drill(place, "monthly")?;
     let skipped = record(place, 1, DrillVerdict::Skipped)?;
-    keep(&one, &drill, skipped.clone()).await?;
+    save_report(&one, &drill, skipped.clone()).await?;
     // Repeat the write, as after a lost response.
-    keep(&one, &drill, skipped).await?;
+    save_report(&one, &drill, skipped).await?;
     assert_eq!(kept(place).await?.len(), 1);
     // Two concurrent writers, each of which may read before the other writes.
     let (second, third) = (
         record(place, 2, DrillVerdict::Failed)?,
         record(place, 3, DrillVerdict::Passed)?,
     );
-    tokio::try_join!(keep(&one, &drill, second), keep(&two, &drill, third))?;
+    tokio::try_join!(save_report(&one, &drill, second), save_report(&two, &drill, third))?;
     let numbers = |all: &[CheckedReport]| all.iter().map(|c| c.record.number).collect::<Vec<_>>();
     assert_eq!(numbers(&kept(place).await?), [1, 2, 3]);
     // Only three reports are retained. The chain would also survive recreating the drill, because
     // the ConfigMap has no owner.
-    keep(&two, &drill, record(place, 4, DrillVerdict::Passed)?).await?;
+    save_report(&two, &drill, record(place, 4, DrillVerdict::Passed)?).await?;
     let all = kept(place).await?;
     assert_eq!(numbers(&all), [2, 3, 4]);
     assert_eq!(all[2].record.verdict, DrillVerdict::Passed);
@@ -135,7 +135,7 @@ async fn nobody_elses_is_touched(place: &Place<'_>) -> Result<()> {
     let theirs = json!({ "data": { "000000000001.json": "mine" } });
     place.make("ConfigMap", "yearly-reports", theirs).await?;
     let yearly = drill(place, "yearly")?;
-    let refused = keep(&ctx, &yearly, record(place, 5, DrillVerdict::Passed)?).await;
+    let refused = save_report(&ctx, &yearly, record(place, 5, DrillVerdict::Passed)?).await;
     let error = refused.err().context("the ConfigMap was overwritten")?;
     ensure!(is_refused(&error), "{error:#}");
     let words = format!("{error:#}");
@@ -159,7 +159,7 @@ async fn a_namespace_that_goes_is_let_go(place: &Place<'_>) -> Result<()> {
         .await?;
     let ctx = operator(place.world);
     let late = drill(place, "late")?;
-    keep(&ctx, &late, record(place, 6, DrillVerdict::Stopped)?).await?;
+    save_report(&ctx, &late, record(place, 6, DrillVerdict::Stopped)?).await?;
     let left = place
         .within::<ConfigMap>()
         .list(&ListParams::default())

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use anyhow::{Context, Result, ensure};
 use domicile::api::RightsWorkflow;
 use domicile::api::names::rights as names;
-use domicile::operator::workflow::scaling::pools::{self, FoundPool};
-use domicile::operator::workflow::scaling::scale::{Change, Scaled, scale};
+use domicile::operator::workflow::scaling::pools::{self, ObservedPool};
+use domicile::operator::workflow::scaling::scale::{ScaleRequest, ScaleOutcome, scale};
 use domicile::rules::scaling::{Binding, Reason, WantedWorkers};
 use e2e::run::until;
 use futures::future::try_join_all;
@@ -81,14 +81,14 @@ impl<'a> Workers<'a> {
         self.place.within()
     }
 
-    async fn found(&self) -> Result<FoundPool> {
+    async fn found(&self) -> Result<ObservedPool> {
         let name = names::worker(&self.workflow.name_any(), REGION);
         let deployment = self.deployments().get(&name).await?;
-        let found = pools::find(&self.workflow, &[deployment.into()], &BTreeSet::new());
+        let found = pools::observe_pools(&self.workflow, &[deployment.into()], &BTreeSet::new());
         found.into_iter().next().context("the pool was not found")
     }
 
-    async fn set(&self, workers: u32, busy: &BTreeSet<String>, takes_over: bool) -> Result<Scaled> {
+    async fn set(&self, workers: u32, busy: &BTreeSet<String>, takes_over: bool) -> Result<ScaleOutcome> {
         let found = self.found().await?;
         let wish = WantedWorkers {
             region: REGION.into(),
@@ -96,17 +96,17 @@ impl<'a> Workers<'a> {
             needed: Some(workers),
             reason: Reason::Work(Binding::Nothing),
         };
-        let change = Change {
+        let change = ScaleRequest {
             workflow: &self.workflow,
-            found: &found,
-            wish: &wish,
+            observed: &found,
+            desired: &wish,
             busy,
-            takes_over,
+            take_over: takes_over,
         };
         // Status updates by the Deployment controller can use up all attempts. The operator then retries in its next reconcile.
         until("the write to be accepted", PATIENCE, PAUSE, || async {
             let scaled = scale(&self.place.world.client(), &self.recorder, &change).await;
-            ensure!(!matches!(scaled, Scaled::Refused(_)), "{scaled:?}");
+            ensure!(!matches!(scaled, ScaleOutcome::Failed(_)), "{scaled:?}");
             Ok(scaled)
         })
         .await
@@ -137,13 +137,13 @@ impl<'a> Workers<'a> {
     /// Scales out, marks a random subset of workers as busy, scales in, and checks that the busy
     /// workers remain.
     async fn scale_in(&self, dice: &mut StdRng) -> Result<()> {
-        ensure!(self.set(ALL, &BTreeSet::new(), false).await? == Scaled::AsDecided);
+        ensure!(self.set(ALL, &BTreeSet::new(), false).await? == ScaleOutcome::Applied);
         let mut there = self.until_there_are(ALL).await?;
         there.shuffle(dice);
         let busy = there.iter().take(dice.random_range(0..there.len()));
         let busy: BTreeSet<String> = busy.cloned().collect();
         let wanted = dice.random_range(0..ALL);
-        ensure!(self.set(wanted, &busy, false).await? == Scaled::AsDecided);
+        ensure!(self.set(wanted, &busy, false).await? == ScaleOutcome::Applied);
         let left = wanted.max(u32::try_from(busy.len())?);
         let left: BTreeSet<String> = self.until_there_are(left).await?.into_iter().collect();
         ensure!(
@@ -191,24 +191,24 @@ async fn a_number_that_somebody_else_sets_is_left_alone_until_a_person_gives_it_
     let place = world.place("owned").await?;
     let workers = Workers::begin(&place, "w").await?;
     let nobody = BTreeSet::new();
-    ensure!(workers.set(2, &nobody, false).await? == Scaled::AsDecided);
-    assert_eq!(workers.found().await?.owner, None);
+    ensure!(workers.set(2, &nobody, false).await? == ScaleOutcome::Applied);
+    assert_eq!(workers.found().await?.external_manager, None);
     let deployment = format!("deployment/{}", names::worker("w", REGION));
     let scaled = ["scale", "-n", "owned", &deployment, "--replicas=3"];
     world.kubectl(&scaled).await?;
     let refused = workers.set(5, &nobody, false).await?;
-    ensure!(refused == Scaled::SetBy("kubectl".into()), "{refused:?}");
+    ensure!(refused == ScaleOutcome::ManagedBy("kubectl".into()), "{refused:?}");
     assert_eq!(workers.found().await?.pool.workers, 3, "the operator overwrote the replica count");
     world
         .kubectl(&["scale", "-n", "owned", &deployment, "--replicas=0"])
         .await?;
     let refused = workers.set(5, &nobody, false).await?;
-    ensure!(matches!(refused, Scaled::SetBy(_)), "{refused:?}");
+    ensure!(matches!(refused, ScaleOutcome::ManagedBy(_)), "{refused:?}");
     world.kubectl(&scaled).await?;
     // Take over with the same replica count, so that only the field ownership changes.
-    ensure!(workers.set(3, &nobody, true).await? == Scaled::AsDecided);
-    assert_eq!(workers.found().await?.owner, None);
-    ensure!(workers.set(1, &nobody, false).await? == Scaled::AsDecided);
+    ensure!(workers.set(3, &nobody, true).await? == ScaleOutcome::Applied);
+    assert_eq!(workers.found().await?.external_manager, None);
+    ensure!(workers.set(1, &nobody, false).await? == ScaleOutcome::Applied);
     assert_eq!(workers.found().await?.pool.workers, 1);
     world.end()
 }

@@ -69,7 +69,7 @@ impl Follower {
             namespace: namespace.to_owned(),
             scene: Scene {
                 drill,
-                primary: primary::of(store).map(|l| l.name.to_owned()),
+                primary: primary::current(store).map(|l| l.name.to_owned()),
                 client: None,
                 trouble: None,
                 ending: false,
@@ -156,7 +156,7 @@ impl Follower {
 
     fn take_store(&mut self, change: Change<PrivacyDataStore>) {
         if let Some(Ok(Some(store))) = change {
-            self.scene.primary = primary::of(&store).map(|l| l.name.to_owned());
+            self.scene.primary = primary::current(&store).map(|l| l.name.to_owned());
         }
     }
 

@@ -18,7 +18,7 @@ pub(super) fn costs(store: &PrivacyDataStore, args: &DrillArgs) -> String {
         store.namespace().unwrap_or_default(),
         store.name_any()
     );
-    let primary = primary::of(store).map_or_else(String::new, |l| format!(" {}", l.name));
+    let primary = primary::current(store).map_or_else(String::new, |l| format!(" {}", l.name));
     let fault = args.fault();
     let lasts = fault.lasts().unwrap_or_default().as_secs();
     let done = match fault.kind {

@@ -93,7 +93,7 @@ fn of_page(text: &str, known: &KnownElsewhere) -> anyhow::Result<Vec<CheckedRepo
         return Ok(checked);
     }
     let says = Story::of(&checked, &CURRENT).map(|story| {
-        let verdict = status::reason(story.report.record.verdict).to_uppercase();
+        let verdict = status::verdict_reason(story.report.record.verdict).to_uppercase();
         format!("{verdict}  {}", story.headline())
     });
     let says = says.unwrap_or_default();
@@ -139,7 +139,7 @@ fn summary(file: &Path, checked: &[CheckedReport], known: &KnownElsewhere) -> St
             .iter()
             .filter(|c| c.record.verdict == verdict)
             .count();
-        (count > 0).then(|| format!("{count} {}", status::reason(verdict)))
+        (count > 0).then(|| format!("{count} {}", status::verdict_reason(verdict)))
     });
     let _ = writeln!(out, "  verdicts  {}", counts.collect::<Vec<_>>().join(", "));
     let how = if known.keys.is_empty() {

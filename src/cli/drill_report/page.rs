@@ -56,7 +56,7 @@ pub(super) fn page(
         anyhow::bail!("no drill report found");
     };
     let record = &story.report.record;
-    let verdict = status::reason(record.verdict);
+    let verdict = status::verdict_reason(record.verdict);
     let title = format!("{verdict}: drill {} of {}", record.drill, record.store);
     let _ = write!(
         out,

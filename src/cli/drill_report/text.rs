@@ -21,7 +21,7 @@ const COURSE: usize = 60;
 pub(super) fn text(story: &Story<'_>) -> String {
     let record = &story.report.record;
     let mut page = Page::default();
-    let verdict = status::reason(record.verdict).to_uppercase();
+    let verdict = status::verdict_reason(record.verdict).to_uppercase();
     let indent = " ".repeat(verdict.len() + 2);
     let mut lines = wrapped(&story.headline());
     lines.extend(story.more_reasons().iter().flat_map(|r| wrapped(r)));
@@ -71,7 +71,7 @@ pub(super) fn kept(reports: &[CheckedReport]) -> String {
         rows.push([
             record.number.to_string(),
             story::moment(&record.due_at),
-            status::reason(record.verdict).to_owned(),
+            status::verdict_reason(record.verdict).to_owned(),
             gap.map_or_else(|| "-".to_owned(), |m| story::seconds(m.gap_millis)),
             why.cloned().unwrap_or_default(),
         ]);

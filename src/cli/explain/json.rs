@@ -39,7 +39,7 @@ pub(super) fn explanation(store: &PrivacyDataStore) -> Value {
         .filter(|i| i.leaving == Some(true))
         .map(|i| &i.name)
         .collect();
-    let primary = primary::of(store).map(|leader| {
+    let primary = primary::current(store).map(|leader| {
         let entry = status.instances.iter().find(|i| i.name == leader.name);
         let (region, zone) = (
             entry.and_then(|e| e.region.as_ref()),

@@ -40,96 +40,96 @@ const REASONS: [&str; 25] = [
 ];
 
 /// Maps a reason from the status to its static string, or to `Unknown`.
-fn reason(said: &str) -> &'static str {
-    let known = REASONS.into_iter().find(|reason| *reason == said);
-    known.unwrap_or(reasons::UNKNOWN)
+fn static_reason(reported: &str) -> &'static str {
+    let matching = REASONS.into_iter().find(|reason| *reason == reported);
+    matching.unwrap_or(reasons::UNKNOWN)
 }
 
 /// Returns the `BackedUp` condition, which is true if point-in-time recovery (PITR) is possible
 /// throughout the retention window. Returns `None` if backups are disabled.
 #[must_use]
-pub fn backed_up(store: &PrivacyDataStore) -> Option<ConditionDraft> {
+pub fn backed_up_condition(store: &PrivacyDataStore) -> Option<ConditionDraft> {
     store.spec.backup.as_ref()?;
     let kind = conditions::BACKED_UP;
-    let known = store.status.as_ref().and_then(|s| s.backup.clone());
-    let known = known.unwrap_or_default();
-    if let Some(said) = &known.reason {
-        let words = known.message.unwrap_or_default();
-        return Some(ConditionDraft::new(kind, false, reason(said), words));
+    let backup_status = store.status.as_ref().and_then(|s| s.backup.clone());
+    let backup_status = backup_status.unwrap_or_default();
+    if let Some(reason) = &backup_status.reason {
+        let message = backup_status.message.unwrap_or_default();
+        return Some(ConditionDraft::new(kind, false, static_reason(reason), message));
     }
-    let Some(earliest) = &known.earliest else {
-        let words = "the operator has not checked the backup bucket yet";
-        return Some(ConditionDraft::unknown(kind, reasons::UNKNOWN, words));
+    let Some(earliest) = &backup_status.earliest else {
+        let message = "the operator has not checked the backup bucket yet";
+        return Some(ConditionDraft::unknown(kind, reasons::UNKNOWN, message));
     };
-    let mut words = format!(
+    let mut message = format!(
         "point-in-time recovery is possible to any time since {}",
-        show(earliest)
+        format_time(earliest)
     );
     // The spans are sorted newest first.
-    if let Some(span) = known.spans.iter().find(|span| span.to.0 < earliest.0) {
-        words = format!("{words}; {}", before(store, span));
+    if let Some(span) = backup_status.spans.iter().find(|span| span.to.0 < earliest.0) {
+        message = format!("{message}; {}", describe_earlier_span(store, span));
     }
-    if let Some(note) = known.message {
-        words = format!("{words}; {note}");
+    if let Some(note) = backup_status.message {
+        message = format!("{message}; {note}");
     }
     Some(ConditionDraft::new(
         kind,
         true,
         reasons::AS_SPECIFIED,
-        words,
+        message,
     ))
 }
 
-fn show(at: &MicroTime) -> String {
+fn format_time(at: &MicroTime) -> String {
     at.0.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
 /// Describes an earlier restorable range. A store that is recreated after losing its volumes starts
 /// empty, and this message shows the user that the old data is still in the bucket.
-fn before(store: &PrivacyDataStore, span: &BackupSpan) -> String {
-    let made = store.metadata.creation_timestamp.as_ref();
-    let whose = match made.is_some_and(|made| span.to.0 < made.0) {
+fn describe_earlier_span(store: &PrivacyDataStore, span: &BackupSpan) -> String {
+    let created_at = store.metadata.creation_timestamp.as_ref();
+    let origin = match created_at.is_some_and(|created_at| span.to.0 < created_at.0) {
         true => " (from a previous store with the same name)",
         false => "",
     };
-    let (from, to) = (show(&span.from), show(&span.to));
-    format!("recovery is also possible within an earlier time range{whose}: {from} to {to}")
+    let (from, to) = (format_time(&span.from), format_time(&span.to));
+    format!("recovery is also possible within an earlier time range{origin}: {from} to {to}")
 }
 
 /// Returns the Ready, Reconciling and Stalled conditions of a store whose restore has not finished.
 /// Returns `None` for any other store.
 #[must_use]
-pub fn restoring(store: &PrivacyDataStore) -> Option<[ConditionDraft; 3]> {
+pub fn restore_conditions(store: &PrivacyDataStore) -> Option<[ConditionDraft; 3]> {
     store.spec.restore.as_ref()?;
     let status = store.status.as_ref()?;
     if status.system_identifier.is_some() {
         return None;
     }
-    let known = status.backup.as_ref()?;
-    let reason = reason(known.reason.as_deref()?);
+    let backup_status = status.backup.as_ref()?;
+    let reason = static_reason(backup_status.reason.as_deref()?);
     let progress = match reason {
         // The store controller reports what the pod is waiting for.
         reasons::STARTING => return None,
         reasons::RESTORING => Progress::Reconciling,
         _ => Progress::Stalled,
     };
-    let words = known.message.clone().unwrap_or_default();
-    Some(progress.conditions(reason, &words))
+    let message = backup_status.message.clone().unwrap_or_default();
+    Some(progress.conditions(reason, &message))
 }
 
 /// Merges the restore conditions and `BackedUp` into a store's conditions.
-pub fn add(store: &PrivacyDataStore, verdicts: &mut Vec<ConditionDraft>) {
-    for of_restore in restoring(store).into_iter().flatten() {
-        let told = verdicts.iter_mut().find(|v| v.kind == of_restore.kind);
+pub fn add_backup_conditions(store: &PrivacyDataStore, drafts: &mut Vec<ConditionDraft>) {
+    for restore_condition in restore_conditions(store).into_iter().flatten() {
+        let existing = drafts.iter_mut().find(|v| v.kind == restore_condition.kind);
         // Replace only the generic startup reasons. A problem that prevents pod creation takes
         // precedence.
-        if let Some(told) = told
-            .filter(|told| told.reason == reasons::STARTING || told.reason == reasons::NO_PRIMARY)
+        if let Some(existing) = existing
+            .filter(|existing| existing.reason == reasons::STARTING || existing.reason == reasons::NO_PRIMARY)
         {
-            *told = of_restore;
+            *existing = restore_condition;
         }
     }
-    verdicts.extend(backed_up(store));
+    drafts.extend(backed_up_condition(store));
 }
 
 #[cfg(test)]
@@ -149,60 +149,60 @@ mod tests {
     }
 
     #[test]
-    fn a_store_says_since_when_it_can_be_restored_or_why_not() {
+    fn reports_recovery_window_or_failure_reason() {
         let backup = json!({ "backup": { "locationRef": { "name": "w" } } });
-        let said = |spec: &Value, status: &Value| {
-            backed_up(&store(spec, status)).map(|c| (c.status, c.reason, c.message))
+        let condition = |spec: &Value, status: &Value| {
+            backed_up_condition(&store(spec, status)).map(|c| (c.status, c.reason, c.message))
         };
-        assert_eq!(said(&json!({}), &json!({})), None);
-        assert_eq!(said(&backup, &json!({})).unwrap().0, None);
-        let good = json!({ "backup": { "earliest": "2026-11-08T02:10:00Z" } });
-        let words =
+        assert_eq!(condition(&json!({}), &json!({})), None);
+        assert_eq!(condition(&backup, &json!({})).unwrap().0, None);
+        let healthy = json!({ "backup": { "earliest": "2026-11-08T02:10:00Z" } });
+        let message =
             "point-in-time recovery is possible to any time since 2026-11-08T02:10:00Z".to_owned();
         assert_eq!(
-            said(&backup, &good),
-            Some((Some(true), reasons::AS_SPECIFIED, words))
+            condition(&backup, &healthy),
+            Some((Some(true), reasons::AS_SPECIFIED, message))
         );
-        let noted =
+        let with_note =
             json!({ "backup": { "earliest": "2026-11-08T02:10:00Z", "message": "mind this" } });
-        let (is, _, words) = said(&backup, &noted).unwrap();
-        assert!(is == Some(true) && words.ends_with("since 2026-11-08T02:10:00Z; mind this"));
-        let before = json!({ "backup": { "earliest": "2026-11-08T02:10:00Z", "spans": [
+        let (is_backed_up, _, message) = condition(&backup, &with_note).unwrap();
+        assert!(is_backed_up == Some(true) && message.ends_with("since 2026-11-08T02:10:00Z; mind this"));
+        let with_earlier_spans = json!({ "backup": { "earliest": "2026-11-08T02:10:00Z", "spans": [
             { "from": "2026-11-08T02:10:00Z", "to": "2026-11-09T02:10:00Z" }, { "from": "2026-11-02T00:00:00Z", "to": "2026-11-07T00:00:00Z" },
             { "from": "2026-11-01T00:00:00Z", "to": "2026-11-01T01:00:00Z" },
         ] } });
-        let mut anew = store(&backup, &before);
-        for (made, whose) in [
+        let mut recreated = store(&backup, &with_earlier_spans);
+        for (created_at, origin) in [
             ("2026-11-01T00:00:00Z", ""),
             (
                 "2026-11-08T02:00:00Z",
                 " (from a previous store with the same name)",
             ),
         ] {
-            anew.metadata.creation_timestamp = Some(serde_json::from_value(json!(made)).unwrap());
-            let words = backed_up(&anew).unwrap().message;
-            let told = format!(
-                "since 2026-11-08T02:10:00Z; recovery is also possible within an earlier time range{whose}: \
+            recreated.metadata.creation_timestamp = Some(serde_json::from_value(json!(created_at)).unwrap());
+            let message = backed_up_condition(&recreated).unwrap().message;
+            let expected = format!(
+                "since 2026-11-08T02:10:00Z; recovery is also possible within an earlier time range{origin}: \
                  2026-11-02T00:00:00Z to 2026-11-07T00:00:00Z"
             );
-            assert!(words.ends_with(&told), "{words}");
+            assert!(message.ends_with(&expected), "{message}");
         }
-        let bad = json!({ "backup": { "earliest": "2026-11-08T02:10:00Z", "reason": "LogGap", "message": "m" } });
+        let unhealthy = json!({ "backup": { "earliest": "2026-11-08T02:10:00Z", "reason": "LogGap", "message": "m" } });
         assert_eq!(
-            said(&backup, &bad),
+            condition(&backup, &unhealthy),
             Some((Some(false), reasons::LOG_GAP, "m".into()))
         );
     }
 
     #[test]
-    fn a_restore_is_told_until_the_store_is_founded() {
+    fn reports_restore_status_until_store_is_initialized() {
         let spec = json!({ "restore": { "locationRef": { "name": "w" }, "store": "old" } });
-        let told = json!({ "backup": { "reason": "NotATarget", "message": "m" } });
-        let mut verdicts = Progress::Reconciling
+        let blocked = json!({ "backup": { "reason": "NotATarget", "message": "m" } });
+        let mut drafts = Progress::Reconciling
             .conditions(reasons::STARTING, "s")
             .to_vec();
-        add(&store(&spec, &told), &mut verdicts);
-        let stalled = verdicts
+        add_backup_conditions(&store(&spec, &blocked), &mut drafts);
+        let stalled = drafts
             .iter()
             .find(|v| v.kind == conditions::STALLED)
             .unwrap();
@@ -211,9 +211,9 @@ mod tests {
             (Some(true), reasons::NOT_A_TARGET)
         );
         // The store controller reports why the pod has not started.
-        let waits = json!({ "backup": { "reason": "Starting", "message": "m" } });
-        assert!(restoring(&store(&spec, &waits)).is_none());
-        let founded = json!({ "systemIdentifier": "7", "backup": { "reason": "NotATarget", "message": "m" } });
-        assert!(restoring(&store(&spec, &founded)).is_none());
+        let starting = json!({ "backup": { "reason": "Starting", "message": "m" } });
+        assert!(restore_conditions(&store(&spec, &starting)).is_none());
+        let initialized = json!({ "systemIdentifier": "7", "backup": { "reason": "NotATarget", "message": "m" } });
+        assert!(restore_conditions(&store(&spec, &initialized)).is_none());
     }
 }

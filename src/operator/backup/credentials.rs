@@ -12,12 +12,12 @@ use domicile_backup::place::BucketAccess;
 use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, Client, ResourceExt};
 
-use crate::common::context::bounded;
+use crate::common::context::call_api;
 use crate::common::policy_use::Problem;
 
 /// Bucket credentials, with the versions of the Secrets that they came from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Credentials {
+pub struct ResolvedCredentials {
     /// The access key and optional CA bundle.
     pub access: BucketAccess,
     /// `UID@resourceVersion` of each source Secret.
@@ -28,32 +28,32 @@ pub struct Credentials {
 ///
 /// The inner error describes a missing or invalid value that the user must fix. The outer error is
 /// a Kubernetes API failure.
-pub async fn read(
+pub async fn read_credentials(
     client: &Client,
     namespace: &str,
     s3: &S3Location,
-) -> anyhow::Result<Result<Credentials, Problem>> {
+) -> anyhow::Result<Result<ResolvedCredentials, Problem>> {
     let api: Api<Secret> = Api::namespaced(client.clone(), namespace);
     let mut secrets = BTreeMap::new();
     let sources = [&s3.access_key_id_from, &s3.secret_access_key_from];
     for source in sources.into_iter().chain(&s3.ca_from) {
         let name = &source.secret_key_ref.name;
         if !secrets.contains_key(name) {
-            let found = bounded("get the bucket credentials Secret", api.get_opt(name)).await?;
-            secrets.insert(name.clone(), found);
+            let secret = call_api("get the bucket credentials Secret", api.get_opt(name)).await?;
+            secrets.insert(name.clone(), secret);
         }
     }
-    Ok(take(s3, &secrets))
+    Ok(extract_credentials(s3, &secrets))
 }
 
-fn take(
+fn extract_credentials(
     s3: &S3Location,
     secrets: &BTreeMap<String, Option<Secret>>,
-) -> Result<Credentials, Problem> {
+) -> Result<ResolvedCredentials, Problem> {
     let text = |source, field| {
-        let bytes = value(source, field, secrets)?;
+        let bytes = secret_value(source, field, secrets)?;
         String::from_utf8(bytes).map_err(|_| {
-            missing(format!(
+            credentials_missing(format!(
                 "the value referenced by spec.s3.{field} is not valid UTF-8; correct the Secret"
             ))
         })
@@ -62,7 +62,7 @@ fn take(
         key_id: text(&s3.access_key_id_from, "accessKeyIdFrom")?,
         secret: text(&s3.secret_access_key_from, "secretAccessKeyFrom")?,
         ca: match &s3.ca_from {
-            Some(source) => Some(value(source, "caFrom", secrets)?),
+            Some(source) => Some(secret_value(source, "caFrom", secrets)?),
             None => None,
         },
     };
@@ -74,33 +74,33 @@ fn take(
             version.unwrap_or_default()
         )
     };
-    Ok(Credentials {
+    Ok(ResolvedCredentials {
         access,
         versions: secrets.values().flatten().map(version).collect(),
     })
 }
 
-fn value(
+fn secret_value(
     source: &SecretSource,
     field: &str,
     secrets: &BTreeMap<String, Option<Secret>>,
 ) -> Result<Vec<u8>, Problem> {
     let (name, key) = (&source.secret_key_ref.name, &source.secret_key_ref.key);
     let Some(secret) = secrets.get(name).and_then(Option::as_ref) else {
-        return Err(missing(format!(
+        return Err(credentials_missing(format!(
             "Secret {name}, referenced by spec.s3.{field}, does not exist; create it or correct the name"
         )));
     };
     let data = secret.data.as_ref().and_then(|data| data.get(key));
-    let found = data.filter(|bytes| !bytes.0.trim_ascii().is_empty());
-    found.map(|bytes| bytes.0.clone()).ok_or_else(|| {
-        missing(format!(
+    let non_empty = data.filter(|bytes| !bytes.0.trim_ascii().is_empty());
+    non_empty.map(|bytes| bytes.0.clone()).ok_or_else(|| {
+        credentials_missing(format!(
             "Secret {name}, referenced by spec.s3.{field}, has no value for the key {key}; add it or correct the key name"
         ))
     })
 }
 
-fn missing(message: String) -> Problem {
+fn credentials_missing(message: String) -> Problem {
     Problem {
         reason: reasons::CREDENTIALS_MISSING,
         message,
@@ -113,10 +113,10 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_is_missing_is_named_with_the_field_that_asks_for_it() {
-        let of = |name: &str, key: &str| json!({ "secretKeyRef": { "name": name, "key": key } });
+    fn missing_value_error_names_the_referencing_field() {
+        let secret_ref = |name: &str, key: &str| json!({ "secretKeyRef": { "name": name, "key": key } });
         let s3 = json!({
-            "bucket": "records", "accessKeyIdFrom": of("s3", "id"), "secretAccessKeyFrom": of("s3", "secret"), "caFrom": of("ca", "pem"),
+            "bucket": "records", "accessKeyIdFrom": secret_ref("s3", "id"), "secretAccessKeyFrom": secret_ref("s3", "secret"), "caFrom": secret_ref("ca", "pem"),
         });
         let s3: S3Location = serde_json::from_value(s3).unwrap();
         let secret = |data: serde_json::Value| {
@@ -128,23 +128,23 @@ mod tests {
             ("s3".to_owned(), Some(secret(json!({ "id": "aWQ=" })))),
             ("ca".to_owned(), None),
         ]);
-        let words = |secrets: &_| take(&s3, secrets).unwrap_err().message;
-        let said = words(&secrets);
+        let error_message = |secrets: &_| extract_credentials(&s3, secrets).unwrap_err().message;
+        let message = error_message(&secrets);
         assert!(
-            said.contains("secretAccessKeyFrom") && said.contains("the key secret"),
-            "{said}"
+            message.contains("secretAccessKeyFrom") && message.contains("the key secret"),
+            "{message}"
         );
-        let whole = secret(json!({ "id": "aWQ=", "secret": "c2VjcmV0" }));
-        secrets.insert("s3".into(), Some(whole));
-        let said = words(&secrets);
+        let complete = secret(json!({ "id": "aWQ=", "secret": "c2VjcmV0" }));
+        secrets.insert("s3".into(), Some(complete));
+        let message = error_message(&secrets);
         assert!(
-            said.contains("Secret ca, referenced by spec.s3.caFrom"),
-            "{said}"
+            message.contains("Secret ca, referenced by spec.s3.caFrom"),
+            "{message}"
         );
         secrets.insert("ca".into(), Some(secret(json!({ "pem": "cGVt" }))));
-        let found = take(&s3, &secrets).unwrap();
-        assert_eq!(found.access.key_id, "id");
-        assert_eq!(found.versions, ["u@7", "u@7"]);
-        assert!(!format!("{found:?}").contains("secret"));
+        let credentials = extract_credentials(&s3, &secrets).unwrap();
+        assert_eq!(credentials.access.key_id, "id");
+        assert_eq!(credentials.versions, ["u@7", "u@7"]);
+        assert!(!format!("{credentials:?}").contains("secret"));
     }
 }

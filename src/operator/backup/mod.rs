@@ -15,9 +15,9 @@ pub mod location;
 pub mod metrics;
 pub mod store;
 
-use crate::common::context::words;
+use crate::common::context::format_error;
 
 /// A failed reconcile, typically because a Kubernetes API call failed or timed out.
 #[derive(Debug, thiserror::Error)]
-#[error("{}", words(.0))]
-pub struct Error(#[from] anyhow::Error);
+#[error("{}", format_error(.0))]
+pub struct BackupReconcileError(#[from] anyhow::Error);

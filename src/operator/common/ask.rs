@@ -14,16 +14,16 @@ use tokio::net::TcpStream;
 
 /// Sends a GET request and parses a JSON response of at most `max_bytes`. The caller must apply a
 /// timeout.
-pub async fn ask<T: DeserializeOwned>(
-    to: SocketAddr,
+pub async fn get_json<T: DeserializeOwned>(
+    address: SocketAddr,
     path: &str,
-    largest: usize,
+    max_bytes: usize,
 ) -> anyhow::Result<T> {
-    let stream = TcpStream::connect(to).await?;
+    let stream = TcpStream::connect(address).await?;
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake::<_, Body>(TokioIo::new(stream)).await?;
     let request = Request::get(path)
-        .header(header::HOST, to.to_string())
+        .header(header::HOST, address.to_string())
         .body(Body::empty())?;
     let exchange = async {
         let response = sender.send_request(request).await?;
@@ -32,12 +32,12 @@ pub async fn ask<T: DeserializeOwned>(
             "the pod returned HTTP status {}",
             response.status()
         );
-        let body = to_bytes(Body::new(response.into_body()), largest).await?;
+        let body = to_bytes(Body::new(response.into_body()), max_bytes).await?;
         Ok(serde_json::from_slice(&body)?)
     };
     tokio::pin!(exchange);
     tokio::select! {
-        done = &mut exchange => done,
+        result = &mut exchange => result,
         // The connection finishes first if the peer closes immediately. The buffered response can
         // still be read.
         _ = connection => exchange.await,

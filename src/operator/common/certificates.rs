@@ -18,8 +18,8 @@ use sha2::{Digest, Sha256};
 
 use domicile_shared::authorities;
 
-const AUTHORITY_LIFE: SignedDuration = SignedDuration::from_hours(24 * 3650);
-const LEAF_LIFE: SignedDuration = SignedDuration::from_hours(24 * 90);
+const CA_VALIDITY: SignedDuration = SignedDuration::from_hours(24 * 3650);
+const LEAF_VALIDITY: SignedDuration = SignedDuration::from_hours(24 * 90);
 /// How long before expiry a certificate is renewed. An administrator has this long to notice a
 /// failing renewal.
 const RENEW_BEFORE: SignedDuration = SignedDuration::from_hours(24 * 30);
@@ -28,55 +28,55 @@ const CLOCK_SKEW: SignedDuration = SignedDuration::from_hours(1);
 
 /// How long before expiry a certificate is reissued even if not all instances are known to trust
 /// the signing CA. After expiry, no peer would accept it anyway.
-const LAST_RESORT: SignedDuration = SignedDuration::from_hours(24 * 7);
+const FORCE_RENEW_BEFORE: SignedDuration = SignedDuration::from_hours(24 * 7);
 
 /// The public properties of a certificate in a Secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CertificateFacts {
+pub struct CertificateInfo {
     pub not_before: Timestamp,
     pub not_after: Timestamp,
     /// The [`fingerprint`] of the CA bundle in the same Secret.
-    pub bundle: String,
+    pub bundle_fingerprint: String,
     /// The ID of the CA that signed the certificate.
     pub signer: Option<String>,
     /// The DNS names, sorted.
-    pub names: Vec<String>,
+    pub dns_names: Vec<String>,
 }
 
-impl CertificateFacts {
+impl CertificateInfo {
     /// Returns whether the certificate expires soon, was not signed by the active CA `signer`, or
     /// lacks one of `names`.
     ///
     /// Until all instances are known to trust `signer` (`trusted`), a certificate from another CA
     /// is kept for as long as possible.
     #[must_use]
-    pub fn outdated(&self, now: Timestamp, signer: &str, trusted: bool, names: &[String]) -> bool {
-        let same = self.signer.as_deref() == Some(signer);
+    pub fn needs_renewal(&self, now: Timestamp, signer: &str, trusted: bool, names: &[String]) -> bool {
+        let same_signer = self.signer.as_deref() == Some(signer);
         // `not_before` is in the future if the clock was set back after issuance. No peer would
         // accept the certificate.
-        let unusable = self.not_before > now || self.ending(now);
-        let wanting = !same
-            || self.ends_within(RENEW_BEFORE, now)
-            || names.iter().any(|name| !self.names.contains(name));
-        unusable || (wanting && (same || trusted))
+        let unusable = self.not_before > now || self.is_about_to_expire(now);
+        let is_stale = !same_signer
+            || self.expires_within(RENEW_BEFORE, now)
+            || names.iter().any(|name| !self.dns_names.contains(name));
+        unusable || (is_stale && (same_signer || trusted))
     }
 
     /// Returns whether the certificate is so close to expiry that its renewal must have been
     /// failing for weeks.
     #[must_use]
-    pub fn ending(&self, now: Timestamp) -> bool {
-        self.ends_within(LAST_RESORT, now)
+    pub fn is_about_to_expire(&self, now: Timestamp) -> bool {
+        self.expires_within(FORCE_RENEW_BEFORE, now)
     }
 
-    fn ends_within(&self, time: SignedDuration, now: Timestamp) -> bool {
-        now.saturating_add(time)
+    fn expires_within(&self, period: SignedDuration, now: Timestamp) -> bool {
+        now.saturating_add(period)
             .is_ok_and(|soon| soon >= self.not_after)
     }
 }
 
 /// The public properties of a CA certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KnownAuthority {
+pub struct CaInfo {
     /// The ID by which certificates name this CA as their signer.
     pub id: String,
     pub not_after: Timestamp,
@@ -84,18 +84,18 @@ pub struct KnownAuthority {
 
 /// A store's CAs: the active one and, during a rotation, its successor or predecessors.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Authorities {
+pub struct CaSet {
     /// The CA that signs certificates.
-    pub active: KnownAuthority,
+    pub active: CaInfo,
     /// The CA that becomes active once it is trusted.
-    pub next: Option<KnownAuthority>,
+    pub next: Option<CaInfo>,
     /// The IDs of previous CAs that are still trusted.
     pub old: Vec<String>,
     /// The earliest time at which `next` may become active. Clients have until then to load its
     /// certificate.
     pub switch_after: Option<Timestamp>,
     /// The [`fingerprint`] of the CA bundle that instances and clients receive.
-    pub bundle: String,
+    pub bundle_fingerprint: String,
 }
 
 /// The data keys and annotation of a store's CA Secret.
@@ -112,19 +112,19 @@ pub mod keys {
 
 /// Parses a store's CA Secret. Returns `None` if the active CA is missing or corrupt.
 #[must_use]
-pub fn authorities(secret: &Secret) -> Option<Authorities> {
-    let known = |(certificate, key)| {
-        let facts = facts(secret, certificate, key)?;
+pub fn parse_ca_set(secret: &Secret) -> Option<CaSet> {
+    let parse_ca = |(certificate, key)| {
+        let info = parse_certificate(secret, certificate, key)?;
         let pem = secret.data.as_ref()?.get(certificate)?;
-        Some(KnownAuthority {
+        Some(CaInfo {
             id: authorities::authorities(&pem.0).into_iter().next()?,
-            not_after: facts.not_after,
+            not_after: info.not_after,
         })
     };
     let old = secret.data.as_ref()?.get(keys::OLD);
-    Some(Authorities {
-        active: known(keys::ACTIVE)?,
-        next: known(keys::NEXT),
+    Some(CaSet {
+        active: parse_ca(keys::ACTIVE)?,
+        next: parse_ca(keys::NEXT),
         old: old
             .map(|o| authorities::authorities(&o.0))
             .unwrap_or_default(),
@@ -132,16 +132,16 @@ pub fn authorities(secret: &Secret) -> Option<Authorities> {
             .annotations()
             .get(keys::SWITCH_AFTER)
             .and_then(|at| at.parse().ok()),
-        bundle: fingerprint(bundle(secret).as_bytes()),
+        bundle_fingerprint: fingerprint(ca_bundle(secret).as_bytes()),
     })
 }
 
 /// Returns all CA certificates of a store's CA Secret as PEM, the active one first. There is only
 /// one until the first rotation.
 #[must_use]
-pub fn bundle(secret: &Secret) -> String {
+pub fn ca_bundle(secret: &Secret) -> String {
     // Omit a next CA whose key is corrupt, because it will never sign.
-    let next = facts(secret, keys::NEXT.0, keys::NEXT.1).map(|_| keys::NEXT.0);
+    let next = parse_certificate(secret, keys::NEXT.0, keys::NEXT.1).map(|_| keys::NEXT.0);
     let part = |key: &str| {
         let bytes = secret.data.as_ref()?.get(key)?;
         Some(std::str::from_utf8(&bytes.0).ok()?.to_owned())
@@ -155,7 +155,7 @@ pub fn bundle(secret: &Secret) -> String {
 
 /// A certificate and its private key, in PEM format. Does not implement `Debug`, which would print
 /// the key.
-pub struct Pair {
+pub struct CertKeyPair {
     pub certificate: String,
     pub key: String,
 }
@@ -165,17 +165,17 @@ pub struct Pair {
 ///
 /// Returns `None` if either is invalid or they do not match, so that a corrupt Secret is recreated.
 #[must_use]
-pub fn facts(secret: &Secret, certificate: &str, key: &str) -> Option<CertificateFacts> {
+pub fn parse_certificate(secret: &Secret, certificate: &str, key: &str) -> Option<CertificateInfo> {
     let data = secret.data.as_ref()?;
     let pem_bytes = &data.get(certificate)?.0;
     let (_, pem) = x509_parser::pem::parse_x509_pem(pem_bytes).ok()?;
-    let private = KeyPair::from_pem(std::str::from_utf8(&data.get(key)?.0).ok()?).ok()?;
+    let private_key = KeyPair::from_pem(std::str::from_utf8(&data.get(key)?.0).ok()?).ok()?;
     let bundle = data
         .get("ca.crt")
         .map(|ca| fingerprint(&ca.0))
         .unwrap_or_default();
     let parsed = pem.parse_x509().ok()?;
-    if parsed.public_key().raw != private.subject_public_key_info() {
+    if parsed.public_key().raw != private_key.subject_public_key_info() {
         return None;
     }
     let mut names: Vec<String> = parsed
@@ -194,25 +194,25 @@ pub fn facts(secret: &Secret, certificate: &str, key: &str) -> Option<Certificat
         })
         .unwrap_or_default();
     names.sort();
-    Some(CertificateFacts {
+    Some(CertificateInfo {
         not_before: Timestamp::from_second(parsed.validity().not_before.timestamp()).ok()?,
         not_after: Timestamp::from_second(parsed.validity().not_after.timestamp()).ok()?,
-        bundle,
+        bundle_fingerprint: bundle,
         signer: authorities::signer(pem_bytes),
-        names,
+        dns_names: names,
     })
 }
 
 /// Reads a certificate and its private key from the given entries of a Secret.
-pub fn pair(secret: &Secret, keys: (&str, &str)) -> anyhow::Result<Pair> {
-    Ok(Pair {
-        certificate: text(secret, keys.0)?,
-        key: text(secret, keys.1)?,
+pub fn read_cert_key_pair(secret: &Secret, keys: (&str, &str)) -> anyhow::Result<CertKeyPair> {
+    Ok(CertKeyPair {
+        certificate: read_secret_text(secret, keys.0)?,
+        key: read_secret_text(secret, keys.1)?,
     })
 }
 
 /// Reads a Secret entry as text. Fails if it is missing or not UTF-8.
-pub fn text(secret: &Secret, key: &str) -> anyhow::Result<String> {
+pub fn read_secret_text(secret: &Secret, key: &str) -> anyhow::Result<String> {
     let bytes = secret
         .data
         .as_ref()
@@ -224,22 +224,22 @@ pub fn text(secret: &Secret, key: &str) -> anyhow::Result<String> {
 /// Removes duplicate and expired CAs from a bundle. Also limits their number, leaving room for the
 /// active and the next CA.
 #[must_use]
-pub fn distinct(bundle: &str, now: Timestamp) -> String {
-    let lines = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
-    let mut seen = BTreeMap::new();
+pub fn prune_ca_bundle(bundle: &str, now: Timestamp) -> String {
+    let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
+    let mut by_id = BTreeMap::new();
     for pem in pem::parse_many(bundle).unwrap_or_default() {
         let Ok((_, parsed)) = x509_parser::parse_x509_certificate(pem.contents()) else {
             continue;
         };
         if let Some(id) = authorities::id(&parsed)
             && parsed.validity().not_after.timestamp() > now.as_second()
-            && seen.len() < authorities::MOST - 2
+            && by_id.len() < authorities::MOST - 2
         {
-            seen.entry(id)
-                .or_insert_with(|| pem::encode_config(&pem, lines));
+            by_id.entry(id)
+                .or_insert_with(|| pem::encode_config(&pem, config));
         }
     }
-    seen.into_values().collect()
+    by_id.into_values().collect()
 }
 
 /// SHA-256 of a PEM file's bytes, in hex.
@@ -252,19 +252,19 @@ pub fn fingerprint(pem: &[u8]) -> String {
 }
 
 /// Generates a self-signed CA for a store.
-pub fn new_authority(store: &str, namespace: &str, now: Timestamp) -> anyhow::Result<Pair> {
+pub fn generate_ca(store: &str, namespace: &str, now: Timestamp) -> anyhow::Result<CertKeyPair> {
     let key = KeyPair::generate()?;
     // The hour distinguishes the CA from its successor, for clients that look up a CA by name.
     let hour = now.strftime("%Y-%m-%dT%HZ");
-    let mut params = params(
+    let mut params = certificate_params(
         &format!("{hour} {store}.{namespace} store authority"),
         &[],
         now,
-        AUTHORITY_LIFE,
+        CA_VALIDITY,
     )?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    Ok(Pair {
+    Ok(CertKeyPair {
         certificate: params.self_signed(&key)?.pem(),
         key: key.serialize_pem(),
     })
@@ -272,56 +272,56 @@ pub fn new_authority(store: &str, namespace: &str, now: Timestamp) -> anyhow::Re
 
 /// Issues an instance's certificate. The common name is the instance name, so that PostgreSQL can
 /// map it to a role.
-pub fn issue(
-    authority: &Pair,
+pub fn issue_instance_certificate(
+    ca: &CertKeyPair,
     instance: &str,
     names: &[String],
     now: Timestamp,
-) -> anyhow::Result<Pair> {
-    issue_for(Use::Both, authority, instance, names, now)
+) -> anyhow::Result<CertKeyPair> {
+    issue_certificate(CertificateUsage::ServerAndClient, ca, instance, names, now)
 }
 
 /// The extended key usage of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Use {
+pub enum CertificateUsage {
     Server,
     Client,
-    Both,
+    ServerAndClient,
 }
 
 /// Issues a leaf certificate. Fails if the CA is corrupt or a name cannot be encoded.
-pub fn issue_for(
-    purpose: Use,
-    authority: &Pair,
+pub fn issue_certificate(
+    usage: CertificateUsage,
+    ca: &CertKeyPair,
     common_name: &str,
     names: &[String],
     now: Timestamp,
-) -> anyhow::Result<Pair> {
+) -> anyhow::Result<CertKeyPair> {
     let issuer =
-        Issuer::from_ca_cert_pem(&authority.certificate, KeyPair::from_pem(&authority.key)?)?;
+        Issuer::from_ca_cert_pem(&ca.certificate, KeyPair::from_pem(&ca.key)?)?;
     let key = KeyPair::generate()?;
-    let mut params = params(common_name, names, now, LEAF_LIFE)?;
+    let mut params = certificate_params(common_name, names, now, LEAF_VALIDITY)?;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    params.extended_key_usages = match purpose {
-        Use::Server => vec![ExtendedKeyUsagePurpose::ServerAuth],
-        Use::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
-        Use::Both => vec![
+    params.extended_key_usages = match usage {
+        CertificateUsage::Server => vec![ExtendedKeyUsagePurpose::ServerAuth],
+        CertificateUsage::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
+        CertificateUsage::ServerAndClient => vec![
             ExtendedKeyUsagePurpose::ServerAuth,
             ExtendedKeyUsagePurpose::ClientAuth,
         ],
     };
     params.use_authority_key_identifier_extension = true;
-    Ok(Pair {
+    Ok(CertKeyPair {
         certificate: params.signed_by(&key, &issuer)?.pem(),
         key: key.serialize_pem(),
     })
 }
 
-fn params(
+fn certificate_params(
     common_name: &str,
     names: &[String],
     now: Timestamp,
-    life: SignedDuration,
+    validity: SignedDuration,
 ) -> anyhow::Result<CertificateParams> {
     let mut params = CertificateParams::new(names.to_vec())?;
     params.distinguished_name = rcgen::DistinguishedName::new();
@@ -333,7 +333,7 @@ fn params(
     );
     let at = |t: Timestamp| time::OffsetDateTime::from_unix_timestamp(t.as_second());
     params.not_before = at(now.saturating_sub(CLOCK_SKEW)?)?;
-    params.not_after = at(now.saturating_add(life)?)?;
+    params.not_after = at(now.saturating_add(validity)?)?;
     Ok(params)
 }
 
@@ -344,9 +344,9 @@ pub fn dns_names(store: &str, namespace: &str, instance: &str) -> Vec<String> {
     use domicile_api::names;
     if instance == names::pooler(store) {
         // The pooler is not an instance, and its certificate must not let it pass for one.
-        return service_names(&[instance.to_owned()], namespace);
+        return service_dns_names(&[instance.to_owned()], namespace);
     }
-    service_names(
+    service_dns_names(
         &[instance.to_owned(), names::rw(store), names::ro(store)],
         namespace,
     )
@@ -354,8 +354,8 @@ pub fn dns_names(store: &str, namespace: &str, instance: &str) -> Vec<String> {
 
 /// Returns every DNS name by which a client can address the Services, sorted.
 #[must_use]
-pub fn service_names(services: &[String], namespace: &str) -> Vec<String> {
-    let mut all: Vec<String> = services
+pub fn service_dns_names(services: &[String], namespace: &str) -> Vec<String> {
+    let mut names: Vec<String> = services
         .iter()
         .flat_map(|service| {
             [
@@ -366,8 +366,8 @@ pub fn service_names(services: &[String], namespace: &str) -> Vec<String> {
             ]
         })
         .collect();
-    all.sort();
-    all
+    names.sort();
+    names
 }
 
 #[cfg(test)]
@@ -387,48 +387,48 @@ mod tests {
         }
     }
 
-    fn read(certificate: &str, key: &str, ca: &str) -> Option<CertificateFacts> {
-        facts(&secret(certificate, key, ca), "tls.crt", "tls.key")
+    fn parse(certificate: &str, key: &str, ca: &str) -> Option<CertificateInfo> {
+        parse_certificate(&secret(certificate, key, ca), "tls.crt", "tls.key")
     }
 
     #[test]
-    fn a_certificate_is_renewed_before_its_end_for_a_new_authority_and_for_a_new_name() {
+    fn renews_before_expiry_and_on_ca_or_name_change() {
         let now = Timestamp::from_second(1_800_000_000).unwrap();
-        let ca = new_authority("consumers", "records", now).unwrap();
-        let wanted = dns_names("consumers", "records", "consumers-1");
-        let leaf = issue(&ca, "consumers-1", &wanted, now).unwrap();
-        let facts = read(&leaf.certificate, &leaf.key, &ca.certificate).unwrap();
+        let ca = generate_ca("consumers", "records", now).unwrap();
+        let names = dns_names("consumers", "records", "consumers-1");
+        let leaf = issue_instance_certificate(&ca, "consumers-1", &names, now).unwrap();
+        let info = parse(&leaf.certificate, &leaf.key, &ca.certificate).unwrap();
         let id = authorities::authorities(ca.certificate.as_bytes()).remove(0);
-        assert_eq!(facts.signer.as_deref(), Some(id.as_str()));
+        assert_eq!(info.signer.as_deref(), Some(id.as_str()));
         let after = |days: i64| now + SignedDuration::from_hours(24 * days);
 
-        assert!(!facts.outdated(now, &id, false, &wanted));
-        assert!(!facts.outdated(after(59), &id, false, &wanted));
-        assert!(facts.outdated(after(61), &id, false, &wanted));
+        assert!(!info.needs_renewal(now, &id, false, &names));
+        assert!(!info.needs_renewal(after(59), &id, false, &names));
+        assert!(info.needs_renewal(after(61), &id, false, &names));
         let before = now - SignedDuration::from_hours(2);
         assert!(
-            facts.outdated(before, &id, false, &wanted),
+            info.needs_renewal(before, &id, false, &names),
             "the clock went back"
         );
-        assert!(facts.outdated(now, &id, false, &["new.name".to_owned()]));
-        assert!(facts.outdated(now, "another", true, &wanted));
+        assert!(info.needs_renewal(now, &id, false, &["new.name".to_owned()]));
+        assert!(info.needs_renewal(now, "another", true, &names));
         assert!(
-            !facts.outdated(after(82), "another", false, &wanted),
+            !info.needs_renewal(after(82), "another", false, &names),
             "the new CA is not trusted yet"
         );
         assert!(
-            facts.outdated(after(84), "another", false, &wanted),
+            info.needs_renewal(after(84), "another", false, &names),
             "the old certificate expires within a week"
         );
-        assert!(facts.ending(after(84)) && !facts.ending(after(82)));
+        assert!(info.is_about_to_expire(after(84)) && !info.is_about_to_expire(after(82)));
     }
 
     #[test]
-    fn authorities_are_told_apart_and_handed_out_together() {
+    fn parses_and_bundles_active_next_and_old_cas() {
         let now = Timestamp::from_second(1_800_000_000).unwrap();
-        let made = || new_authority("consumers", "records", now).unwrap();
-        let (first, second, third) = (made(), made(), made());
-        let id = |pair: &Pair| authorities::authorities(pair.certificate.as_bytes()).remove(0);
+        let generate = || generate_ca("consumers", "records", now).unwrap();
+        let (first, second, third) = (generate(), generate(), generate());
+        let id = |pair: &CertKeyPair| authorities::authorities(pair.certificate.as_bytes()).remove(0);
         let mut secret = secret("", "", &first.certificate);
         let data = secret.data.as_mut().unwrap();
         for (key, value) in [
@@ -439,32 +439,32 @@ mod tests {
         ] {
             data.insert(key.into(), ByteString(value.as_bytes().to_vec()));
         }
-        let known = authorities(&secret).unwrap();
-        assert_eq!(known.active.id, id(&first));
-        assert_eq!(known.next.unwrap().id, id(&second));
-        assert_eq!(known.old, [id(&third)]);
-        let mut all = [id(&first), id(&second), id(&third)];
-        all.sort();
-        let bundle = bundle(&secret);
-        assert_eq!(authorities::authorities(bundle.as_bytes()), all);
+        let ca_set = parse_ca_set(&secret).unwrap();
+        assert_eq!(ca_set.active.id, id(&first));
+        assert_eq!(ca_set.next.unwrap().id, id(&second));
+        assert_eq!(ca_set.old, [id(&third)]);
+        let mut ids = [id(&first), id(&second), id(&third)];
+        ids.sort();
+        let bundle = ca_bundle(&secret);
+        assert_eq!(authorities::authorities(bundle.as_bytes()), ids);
         assert!(bundle.starts_with(&first.certificate));
 
         let data = secret.data.as_mut().unwrap();
         data.insert("next.key".into(), ByteString(third.key.into_bytes()));
-        assert_eq!(authorities(&secret).unwrap().next, None, "mismatched key");
+        assert_eq!(parse_ca_set(&secret).unwrap().next, None, "mismatched key");
         secret.data.as_mut().unwrap().remove("ca.key");
-        assert_eq!(authorities(&secret), None);
+        assert_eq!(parse_ca_set(&secret), None);
     }
 
     #[test]
-    fn a_damaged_secret_has_no_facts() {
+    fn rejects_corrupt_certificate_or_key() {
         let now = Timestamp::from_second(1_800_000_000).unwrap();
-        let ca = new_authority("consumers", "records", now).unwrap();
-        let other = new_authority("consumers", "records", now).unwrap();
-        assert!(read(&ca.certificate, &ca.key, "").is_some());
-        assert_eq!(read(&ca.certificate, &other.key, ""), None, "mismatched key");
-        assert_eq!(read(&ca.certificate, "", ""), None, "no key");
+        let ca = generate_ca("consumers", "records", now).unwrap();
+        let other = generate_ca("consumers", "records", now).unwrap();
+        assert!(parse(&ca.certificate, &ca.key, "").is_some());
+        assert_eq!(parse(&ca.certificate, &other.key, ""), None, "mismatched key");
+        assert_eq!(parse(&ca.certificate, "", ""), None, "no key");
         let broken = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----";
-        assert_eq!(read(broken, &ca.key, ""), None);
+        assert_eq!(parse(broken, &ca.key, ""), None);
     }
 }

@@ -26,20 +26,20 @@ use domicile_rules::residency::NodeFacts;
 
 /// Timeout for one API call. The kube client has no read timeout and retries a rejected call for
 /// minutes, so a hanging reconcile would otherwise hold its slot indefinitely.
-const CALL: Duration = Duration::from_secs(15);
+const API_CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Runs a Kubernetes API call with a timeout. `action` is a verb phrase that follows "failed to" in
 /// the error.
-pub async fn bounded<T>(
-    what: &'static str,
+pub async fn call_api<T>(
+    action: &'static str,
     call: impl Future<Output = kube::Result<T>>,
 ) -> anyhow::Result<T> {
-    match tokio::time::timeout(CALL, call).await {
+    match tokio::time::timeout(API_CALL_TIMEOUT, call).await {
         Ok(Ok(value)) => Ok(value),
-        Ok(Err(error)) => Err(anyhow::Error::new(error).context(format!("failed to {what}"))),
+        Ok(Err(error)) => Err(anyhow::Error::new(error).context(format!("failed to {action}"))),
         Err(_) => Err(anyhow::anyhow!(
-            "failed to {what}: timed out after {}s waiting for the Kubernetes API server",
-            CALL.as_secs()
+            "failed to {action}: timed out after {}s waiting for the Kubernetes API server",
+            API_CALL_TIMEOUT.as_secs()
         )),
     }
 }
@@ -53,9 +53,9 @@ pub fn backoff(failures: u32) -> Duration {
 
 /// Wraps a reconcile function in a tracing span that records the object's namespace, and its name
 /// in the span field `field`.
-pub fn logged<K, C, P>(
+pub fn with_reconcile_span<K, C, P>(
     field: &'static str,
-    pass: impl Fn(Arc<K>, Arc<C>) -> P,
+    reconcile: impl Fn(Arc<K>, Arc<C>) -> P,
 ) -> impl Fn(Arc<K>, Arc<C>) -> Instrumented<P>
 where
     K: ResourceExt,
@@ -70,14 +70,14 @@ where
             workflow = Empty
         );
         span.record(field, object.name_any());
-        pass(object, context).instrument(span)
+        reconcile(object, context).instrument(span)
     }
 }
 
 /// Formats an error chain for users. For an API server error, includes only its message, not the
 /// whole `Status`.
 #[must_use]
-pub fn words(error: &anyhow::Error) -> String {
+pub fn format_error(error: &anyhow::Error) -> String {
     error
         .chain()
         .map(|cause| match cause.downcast_ref::<kube::Error>() {
@@ -104,7 +104,7 @@ pub struct Context {
     /// Limits the concurrent reconciles of stores and workflows, in FIFO order. kube's own
     /// concurrency limit picks an arbitrary waiting object, which can starve some objects under
     /// sustained load.
-    pub passes: Semaphore,
+    pub reconcile_permits: Semaphore,
     /// The name of this process in events.
     pub identity: String,
     /// The operator's own namespace, which holds the attestation signing key.
@@ -121,8 +121,8 @@ impl Context {
 
     /// Returns the names of the cordoned nodes.
     #[must_use]
-    pub fn cordoned(&self) -> BTreeSet<String> {
-        let cordoned = |n: &Arc<Node>| {
+    pub fn cordoned_nodes(&self) -> BTreeSet<String> {
+        let is_cordoned = |n: &Arc<Node>| {
             n.spec
                 .as_ref()
                 .is_some_and(|s| s.unschedulable == Some(true))
@@ -130,7 +130,7 @@ impl Context {
         let nodes = self.nodes.state();
         nodes
             .iter()
-            .filter(|n| cordoned(n))
+            .filter(|n| is_cordoned(n))
             .map(|n| n.name_any())
             .collect()
     }
@@ -162,7 +162,7 @@ fn node_facts_for(node: &Node, tolerations: &[Toleration]) -> NodeFacts {
     let ready = conditions
         .iter()
         .any(|c| c.type_ == "Ready" && c.status == "True");
-    let repels = !tolerates(tolerations, spec.taints.as_deref().unwrap_or_default());
+    let has_untolerated_taint = !tolerates(tolerations, spec.taints.as_deref().unwrap_or_default());
     // The kubelet always sets this label, but a manually created Node may lack it.
     let runs_linux = node
         .labels()
@@ -172,17 +172,17 @@ fn node_facts_for(node: &Node, tolerations: &[Toleration]) -> NodeFacts {
         name: node.name_any(),
         labels: node.labels().clone(),
         provider_id: spec.provider_id,
-        usable: ready && !repels && runs_linux && spec.unschedulable != Some(true),
+        usable: ready && !has_untolerated_taint && runs_linux && spec.unschedulable != Some(true),
     }
 }
 
 /// Notifies controllers of a change that affects all of their objects.
 #[derive(Clone)]
-pub struct Triggers {
+pub struct ReconcileTrigger {
     sender: Arc<watch::Sender<u64>>,
 }
 
-impl Default for Triggers {
+impl Default for ReconcileTrigger {
     fn default() -> Self {
         Self {
             sender: Arc::new(watch::Sender::new(0)),
@@ -190,9 +190,9 @@ impl Default for Triggers {
     }
 }
 
-impl Triggers {
+impl ReconcileTrigger {
     /// Signals a change. Signals that a subscriber has not consumed yet are coalesced.
-    pub fn pull(&self) {
+    pub fn notify(&self) {
         self.sender.send_modify(|n| *n = n.wrapping_add(1));
     }
 
@@ -206,7 +206,7 @@ impl Triggers {
 
     /// Like [`Self::stream`], but yields at most one item per `min_interval`. Every trigger
     /// postpones a debounced reconcile that has not started, so frequent triggers would starve it.
-    pub fn paced(&self, pace: Duration) -> impl Stream<Item = ()> + Send + Sync + use<> {
+    pub fn throttled(&self, min_interval: Duration) -> impl Stream<Item = ()> + Send + Sync + use<> {
         let first = tokio::time::Instant::now();
         futures::stream::unfold(
             (self.sender.subscribe(), first),
@@ -215,7 +215,7 @@ impl Triggers {
                 tokio::time::sleep_until(next).await;
                 // This item also covers the changes during the sleep.
                 receiver.mark_unchanged();
-                Some(((), (receiver, tokio::time::Instant::now() + pace)))
+                Some(((), (receiver, tokio::time::Instant::now() + min_interval)))
             },
         )
     }
@@ -227,7 +227,7 @@ mod tests {
     use futures::StreamExt;
 
     #[test]
-    fn a_node_of_another_system_takes_no_instance() {
+    fn non_linux_node_is_unusable() {
         let node = |labels: serde_json::Value| {
             let ready = serde_json::json!([{ "type": "Ready", "status": "True" }]);
             let node = serde_json::json!({
@@ -241,25 +241,25 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn triggers_come_at_once_and_then_no_faster_than_their_pace_and_none_is_lost() {
-        const PACE: Duration = Duration::from_millis(200);
-        let triggers = Triggers::default();
-        let mut items = std::pin::pin!(triggers.paced(PACE));
-        let begin = tokio::time::Instant::now();
-        triggers.pull();
+    async fn throttled_trigger_fires_immediately_then_coalesces() {
+        const MIN_INTERVAL: Duration = Duration::from_millis(200);
+        let triggers = ReconcileTrigger::default();
+        let mut items = std::pin::pin!(triggers.throttled(MIN_INTERVAL));
+        let start = tokio::time::Instant::now();
+        triggers.notify();
         items.next().await.unwrap();
-        assert_eq!(begin.elapsed(), Duration::ZERO);
+        assert_eq!(start.elapsed(), Duration::ZERO);
         for _ in 0..50 {
-            triggers.pull();
+            triggers.notify();
         }
         items.next().await.unwrap();
-        assert!(begin.elapsed() >= PACE, "{:?}", begin.elapsed());
+        assert!(start.elapsed() >= MIN_INTERVAL, "{:?}", start.elapsed());
         // All fifty signals were coalesced into one item.
-        let third = tokio::time::timeout(PACE * 100, items.next()).await;
+        let third = tokio::time::timeout(MIN_INTERVAL * 100, items.next()).await;
         assert!(third.is_err());
-        triggers.pull();
-        let before = begin.elapsed();
+        triggers.notify();
+        let before = start.elapsed();
         items.next().await.unwrap();
-        assert_eq!(begin.elapsed(), before);
+        assert_eq!(start.elapsed(), before);
     }
 }

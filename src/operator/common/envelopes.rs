@@ -12,8 +12,8 @@ use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, ResourceExt};
 use serde_json::{Map, Value, json};
 
-use super::context::bounded;
-use super::owned_objects::{already_exists, is_conflict, is_not_found};
+use super::context::call_api;
+use super::owned_objects::{is_already_exists, is_conflict, is_not_found};
 use domicile_api::{labels, names};
 use domicile_rules::residency::attestation::seal::{Envelope, PublicKey};
 
@@ -25,7 +25,7 @@ pub fn entry_key(number: u64) -> String {
 
 /// The unparsed contents of a ConfigMap, with the version that was read.
 #[derive(Clone, Debug, Default)]
-pub struct KeptEnvelopes {
+pub struct StoredEnvelopes {
     uid: Option<String>,
     version: Option<String>,
     /// Envelopes as JSON, by ConfigMap key.
@@ -35,22 +35,22 @@ pub struct KeptEnvelopes {
 }
 
 /// The parsed contents of a ConfigMap.
-pub struct Entries {
+pub struct ParsedEnvelopes {
     /// The envelopes, oldest first.
     pub envelopes: Vec<Envelope>,
     /// The public keys, by key ID.
     pub keys: BTreeMap<String, PublicKey>,
 }
 
-impl KeptEnvelopes {
+impl StoredEnvelopes {
     #[must_use]
-    pub fn of(found: &ConfigMap) -> Self {
-        let data = found.data.clone().unwrap_or_default();
+    pub fn from_config_map(config_map: &ConfigMap) -> Self {
+        let data = config_map.data.clone().unwrap_or_default();
         let (entries, rest): (BTreeMap<_, _>, BTreeMap<_, _>) =
             data.into_iter().partition(|(k, _)| k.ends_with(".json"));
         Self {
-            uid: found.uid(),
-            version: found.resource_version(),
+            uid: config_map.uid(),
+            version: config_map.resource_version(),
             entries,
             keys: rest
                 .into_iter()
@@ -60,7 +60,7 @@ impl KeptEnvelopes {
     }
 
     /// Parses all envelopes and public keys, without verifying any signature.
-    pub fn entries(&self) -> anyhow::Result<Entries> {
+    pub fn parse(&self) -> anyhow::Result<ParsedEnvelopes> {
         let mut envelopes = Vec::new();
         for (key, text) in &self.entries {
             envelopes.push(serde_json::from_str(text).with_context(|| key.clone())?);
@@ -70,13 +70,13 @@ impl KeptEnvelopes {
             let public = PublicKey::from_pem(text).with_context(|| key.clone())?;
             keys.insert(public.id(), public);
         }
-        Ok(Entries { envelopes, keys })
+        Ok(ParsedEnvelopes { envelopes, keys })
     }
 
     /// Returns the bytes needed for a new envelope, plus everything in the ConfigMap that is not an
     /// envelope.
     #[must_use]
-    pub fn adding(&self, key: &str, text: &str, signer: &PublicKey) -> usize {
+    pub fn bytes_needed(&self, key: &str, text: &str, signer: &PublicKey) -> usize {
         let keys: usize = self.keys.iter().map(|(k, t)| k.len() + t.len()).sum();
         key.len() + text.len() + keys + signer.to_pem().len() + 128
     }
@@ -84,18 +84,18 @@ impl KeptEnvelopes {
     /// Returns a merge patch for the ConfigMap's data that removes the `prune_count` oldest
     /// envelopes, adds one, and keeps only the public keys that are still in use.
     #[must_use]
-    pub fn changes(
+    pub fn append_patch(
         &self,
-        gone: usize,
+        prune_count: usize,
         (key, text): (String, String),
         signer: &PublicKey,
     ) -> Map<String, Value> {
         let mut data = Map::new();
-        for key in self.entries.keys().take(gone) {
+        for key in self.entries.keys().take(prune_count) {
             data.insert(key.clone(), Value::Null);
         }
-        let left = self.entries.values().skip(gone);
-        let used: Vec<String> = left
+        let remaining = self.entries.values().skip(prune_count);
+        let used: Vec<String> = remaining
             .filter_map(|text| serde_json::from_str::<Envelope>(text).ok())
             .map(|e| format!("{}.pem", e.keyid()))
             .collect();
@@ -112,12 +112,12 @@ impl KeptEnvelopes {
 }
 
 /// The ConfigMap that holds one chain of envelopes.
-pub struct EnvelopesMap {
+pub struct EnvelopeConfigMap {
     pub api: Api<ConfigMap>,
     pub name: String,
     /// The name and value of the label that identifies the owner. A ConfigMap without it is not
     /// used.
-    pub of: (&'static str, String),
+    pub owner_label: (&'static str, String),
 }
 
 /// A ConfigMap with the required name exists but belongs to another owner.
@@ -126,28 +126,28 @@ pub struct EnvelopesMap {
     "ConfigMap {name} already exists and does not belong to this {owner}: use another name for the {owner}, or delete the ConfigMap \
      if it is not needed"
 )]
-pub struct NotOurs {
+pub struct ForeignConfigMapError {
     name: String,
     owner: &'static str,
 }
 
-impl EnvelopesMap {
+impl EnvelopeConfigMap {
     /// Reads the ConfigMap, if it exists.
     ///
     /// Fails with [`ForeignConfigMapError`] if it lacks the owner label. `owner` is the noun for
     /// the owning resource in that error.
-    pub async fn read(&self, owner: &'static str) -> anyhow::Result<Option<KeptEnvelopes>> {
-        let found = bounded(
+    pub async fn read(&self, owner: &'static str) -> anyhow::Result<Option<StoredEnvelopes>> {
+        let config_map = call_api(
             "read the ConfigMap of signed entries",
             self.api.get_opt(&self.name),
         )
         .await?;
-        let Some(found) = found else { return Ok(None) };
-        if found.labels().get(self.of.0) != Some(&self.of.1) {
+        let Some(config_map) = config_map else { return Ok(None) };
+        if config_map.labels().get(self.owner_label.0) != Some(&self.owner_label.1) {
             let name = self.name.clone();
-            return Err(NotOurs { name, owner }.into());
+            return Err(ForeignConfigMapError { name, owner }.into());
         }
-        Ok(Some(KeptEnvelopes::of(&found)))
+        Ok(Some(StoredEnvelopes::from_config_map(&config_map)))
     }
 
     /// Patches the data if the ConfigMap is unchanged since `stored` was read, or creates the
@@ -156,16 +156,16 @@ impl EnvelopesMap {
     /// If [`is_concurrent_write`] is true for the error, the caller should read and write again.
     pub async fn write(
         &self,
-        kept: Option<&KeptEnvelopes>,
+        stored: Option<&StoredEnvelopes>,
         data: Map<String, Value>,
     ) -> anyhow::Result<()> {
         let manager = Some(names::OPERATOR_FIELD_MANAGER.to_owned());
-        let Some(kept) = kept else {
+        let Some(stored) = stored else {
             let new = json!({
                 "apiVersion": "v1", "kind": "ConfigMap",
                 // No owner reference: the ConfigMap must remain available for audits after the
                 // resource is deleted.
-                "metadata": { "name": self.name, "labels": { labels::MANAGED_BY: labels::MANAGED_BY_VALUE, self.of.0: self.of.1 } },
+                "metadata": { "name": self.name, "labels": { labels::MANAGED_BY: labels::MANAGED_BY_VALUE, self.owner_label.0: self.owner_label.1 } },
                 "data": data,
             });
             let new: ConfigMap = serde_json::from_value(new)?;
@@ -173,7 +173,7 @@ impl EnvelopesMap {
                 field_manager: manager,
                 ..PostParams::default()
             };
-            bounded(
+            call_api(
                 "write the ConfigMap of signed entries",
                 self.api.create(&params, &new),
             )
@@ -181,14 +181,14 @@ impl EnvelopesMap {
             return Ok(());
         };
         let patch = json!({
-            "metadata": { "uid": kept.uid, "resourceVersion": kept.version }, "data": data,
+            "metadata": { "uid": stored.uid, "resourceVersion": stored.version }, "data": data,
         });
         let params = PatchParams {
             field_manager: manager,
             ..PatchParams::default()
         };
         let patch = Patch::Merge(patch);
-        bounded(
+        call_api(
             "write the ConfigMap of signed entries",
             self.api.patch(&self.name, &params, &patch),
         )
@@ -200,6 +200,6 @@ impl EnvelopesMap {
 /// Returns whether another writer changed, created or deleted the ConfigMap between the read and
 /// the write.
 #[must_use]
-pub fn outrun(error: &anyhow::Error) -> bool {
-    is_conflict(error) || already_exists(error) || is_not_found(error)
+pub fn is_concurrent_write(error: &anyhow::Error) -> bool {
+    is_conflict(error) || is_already_exists(error) || is_not_found(error)
 }

@@ -3,29 +3,29 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::runtime::events::{Event, EventType};
 
-use super::owned_objects::{ACTION, short};
+use super::owned_objects::{EVENT_ACTION, truncate_note};
 use domicile_api::conditions::{self, reasons};
 
 /// Returns an event if the status or the reason of the Ready condition changed.
 #[must_use]
-pub fn readiness_changed(old: &[Condition], new: &[Condition]) -> Option<Event> {
-    let ready = |all: &[Condition]| all.iter().find(|c| c.type_ == conditions::READY).cloned();
-    let now = ready(new)?;
-    if ready(old).is_some_and(|before| before.status == now.status && before.reason == now.reason) {
+pub fn readiness_event(old: &[Condition], new: &[Condition]) -> Option<Event> {
+    let ready = |list: &[Condition]| list.iter().find(|c| c.type_ == conditions::READY).cloned();
+    let current = ready(new)?;
+    if ready(old).is_some_and(|previous| previous.status == current.status && previous.reason == current.reason) {
         return None;
     }
-    let outside =
-        [reasons::OUTSIDE, reasons::FENCED, reasons::STRANGER].contains(&now.reason.as_str());
-    let warns = outside || conditions::is_true(new, conditions::STALLED);
+    let is_violation =
+        [reasons::OUTSIDE, reasons::FENCED, reasons::STRANGER].contains(&current.reason.as_str());
+    let is_warning = is_violation || conditions::is_true(new, conditions::STALLED);
     Some(Event {
-        type_: if warns {
+        type_: if is_warning {
             EventType::Warning
         } else {
             EventType::Normal
         },
-        reason: now.reason,
-        note: Some(short(&now.message)),
-        action: ACTION.to_owned(),
+        reason: current.reason,
+        note: Some(truncate_note(&current.message)),
+        action: EVENT_ACTION.to_owned(),
         secondary: None,
     })
 }
@@ -46,11 +46,11 @@ mod tests {
     }
 
     #[test]
-    fn an_event_tells_a_change_and_nothing_else() {
+    fn emits_event_only_when_readiness_changes() {
         let starting = condition(false, reasons::STARTING);
         let ready = condition(true, reasons::AS_SPECIFIED);
-        assert!(readiness_changed(&[], &starting).is_some());
-        assert!(readiness_changed(&starting, &starting).is_none());
-        assert!(readiness_changed(&starting, &ready).is_some());
+        assert!(readiness_event(&[], &starting).is_some());
+        assert!(readiness_event(&starting, &starting).is_none());
+        assert!(readiness_event(&starting, &ready).is_some());
     }
 }

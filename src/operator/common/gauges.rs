@@ -10,15 +10,15 @@ pub fn write_gauges<L: EncodeLabelSet, N: EncodeGaugeValue>(
     encoder: &mut DescriptorEncoder<'_>,
     name: &str,
     help: &str,
-    lines: impl Iterator<Item = (L, N)>,
+    samples: impl Iterator<Item = (L, N)>,
 ) -> fmt::Result {
-    let mut lines = lines.peekable();
-    if lines.peek().is_none() {
+    let mut samples = samples.peekable();
+    if samples.peek().is_none() {
         return Ok(());
     }
     let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-    for (labels, number) in lines {
-        metric.encode_family(&labels)?.encode_gauge(&number)?;
+    for (labels, value) in samples {
+        metric.encode_family(&labels)?.encode_gauge(&value)?;
     }
     Ok(())
 }

@@ -16,7 +16,7 @@ use ring::signature::Ed25519KeyPair;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
-use super::context::bounded;
+use super::context::call_api;
 use domicile_api::{labels, names};
 use domicile_rules::residency::attestation::seal::SigningKey;
 
@@ -48,18 +48,18 @@ impl Keyring {
     ///
     /// Fails if there is no key or one is not an Ed25519 key. The error includes the key number but
     /// no key material.
-    pub fn new(texts: BTreeMap<u32, String>) -> anyhow::Result<Self> {
-        let mut all = Vec::new();
-        for (number, text) in texts {
+    pub fn new(pems: BTreeMap<u32, String>) -> anyhow::Result<Self> {
+        let mut keys = Vec::new();
+        for (number, text) in pems {
             let key = SigningKey::from_pem(&text).with_context(|| {
                 format!(
                     "failed to parse key {number}.pem of Secret {}",
                     names::ATTESTATION_KEY
                 )
             })?;
-            all.push(key);
+            keys.push(key);
         }
-        let current = all.pop().with_context(|| {
+        let current = keys.pop().with_context(|| {
             format!(
                 "Secret {} contains no signing key: add one named 1.pem, or delete the Secret so that the operator generates a new \
                  key. If the key changes, everyone who verifies attestations needs the new public key",
@@ -68,35 +68,35 @@ impl Keyring {
         })?;
         Ok(Self {
             current,
-            older: all,
+            older: keys,
         })
     }
 }
 
 /// Loads the keyring, generating the first key if the Secret does not exist, and publishes the
 /// public keys. Errors contain no key material.
-pub async fn read(client: &Client, namespace: &str) -> anyhow::Result<Keyring> {
+pub async fn load_or_create(client: &Client, namespace: &str) -> anyhow::Result<Keyring> {
     let secrets: Api<Secret> = Api::namespaced(client.clone(), namespace);
     let name = names::ATTESTATION_KEY;
-    let secret = match bounded("read the attestation signing key", secrets.get_opt(name)).await? {
+    let secret = match call_api("read the attestation signing key", secrets.get_opt(name)).await? {
         Some(secret) => secret,
-        None => make(&secrets).await?,
+        None => create_key_secret(&secrets).await?,
     };
-    let mut texts = BTreeMap::new();
+    let mut pems = BTreeMap::new();
     for (key, value) in secret.data.unwrap_or_default() {
         let number = key.strip_suffix(".pem").and_then(|n| n.parse().ok());
         if let Some(number) = number {
             let text = String::from_utf8(value.0)
                 .map_err(|_| anyhow::anyhow!("key {key} of Secret {name} is not valid UTF-8"))?;
-            texts.insert(number, text);
+            pems.insert(number, text);
         }
     }
-    let keyring = Keyring::new(texts)?;
-    publish(client, namespace, &keyring).await?;
+    let keyring = Keyring::new(pems)?;
+    publish_public_keys(client, namespace, &keyring).await?;
     Ok(keyring)
 }
 
-async fn make(secrets: &Api<Secret>) -> anyhow::Result<Secret> {
+async fn create_key_secret(secrets: &Api<Secret>) -> anyhow::Result<Secret> {
     let document = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).map_err(|_| {
         anyhow::anyhow!(
             "failed to generate the attestation signing key: the random number generator failed"
@@ -112,21 +112,21 @@ async fn make(secrets: &Api<Secret>) -> anyhow::Result<Secret> {
         field_manager: Some(names::OPERATOR_FIELD_MANAGER.to_owned()),
         ..PostParams::default()
     };
-    match bounded(
+    match call_api(
         "create the attestation signing key",
         secrets.create(&params, &secret),
     )
     .await
     {
-        Ok(made) => {
+        Ok(created) => {
             tracing::info!(
                 secret = names::ATTESTATION_KEY,
                 "created the attestation signing key"
             );
-            Ok(made)
+            Ok(created)
         }
         // Another reconcile or operator replica may have created the Secret first. Use its key.
-        Err(_) => bounded(
+        Err(_) => call_api(
             "read the attestation signing key",
             secrets.get(names::ATTESTATION_KEY),
         )
@@ -137,15 +137,15 @@ async fn make(secrets: &Api<Secret>) -> anyhow::Result<Secret> {
 
 /// Adds missing public keys to the ConfigMap. Keys are never removed, because their signatures must
 /// remain verifiable.
-async fn publish(client: &Client, namespace: &str, keyring: &Keyring) -> anyhow::Result<()> {
+async fn publish_public_keys(client: &Client, namespace: &str, keyring: &Keyring) -> anyhow::Result<()> {
     let api: Api<ConfigMap> = Api::namespaced(client.clone(), namespace);
     let name = names::ATTESTATION_KEYS;
-    let found = bounded(
+    let existing = call_api(
         "read the published attestation public keys",
         api.get_opt(name),
     )
     .await?;
-    let there = found
+    let published = existing
         .as_ref()
         .and_then(|f| f.data.clone())
         .unwrap_or_default();
@@ -153,7 +153,7 @@ async fn publish(client: &Client, namespace: &str, keyring: &Keyring) -> anyhow:
         .all()
         .map(SigningKey::public)
         .map(|key| (format!("{}.pem", key.id()), key.to_pem()))
-        .filter(|(id, pem)| there.get(id) != Some(pem))
+        .filter(|(id, pem)| published.get(id) != Some(pem))
         .map(|(id, pem)| (id, Value::String(pem)))
         .collect();
     if missing.is_empty() {
@@ -165,13 +165,13 @@ async fn publish(client: &Client, namespace: &str, keyring: &Keyring) -> anyhow:
         "data": missing,
     });
     let manager = Some(names::OPERATOR_FIELD_MANAGER.to_owned());
-    if found.is_none() {
+    if existing.is_none() {
         let params = PostParams {
             field_manager: manager,
             ..PostParams::default()
         };
         let object: ConfigMap = serde_json::from_value(object)?;
-        bounded(
+        call_api(
             "publish the attestation public key",
             api.create(&params, &object),
         )
@@ -182,7 +182,7 @@ async fn publish(client: &Client, namespace: &str, keyring: &Keyring) -> anyhow:
             ..PatchParams::default()
         };
         let patch = Patch::Merge(object);
-        bounded(
+        call_api(
             "publish the attestation public key",
             api.patch(name, &params, &patch),
         )

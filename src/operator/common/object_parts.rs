@@ -15,7 +15,7 @@ use domicile_api::scheduling::Toleration;
 
 /// The annotation with the hash of the desired object. It reveals that a field was removed, which
 /// comparing only the desired fields cannot.
-pub const HASH: &str = "domicile.dev/hash";
+pub const HASH_ANNOTATION: &str = "domicile.dev/hash";
 
 /// Hashes a JSON value. The result is stable across runs, because object keys are sorted.
 #[must_use]
@@ -29,9 +29,9 @@ pub fn hash(value: &Value) -> String {
 
 /// Converts a JSON manifest to an object, and adds the hash annotation.
 #[must_use]
-pub fn finish(resource: &ApiResource, mut value: Value) -> DynamicObject {
+pub fn to_hashed_object(resource: &ApiResource, mut value: Value) -> DynamicObject {
     let digest = hash(&value);
-    value["metadata"]["annotations"][HASH] = Value::String(digest);
+    value["metadata"]["annotations"][HASH_ANNOTATION] = Value::String(digest);
     let metadata = serde_json::from_value(value["metadata"].take()).unwrap_or_default();
     if let Value::Object(map) = &mut value {
         map.remove("metadata");
@@ -43,7 +43,7 @@ pub fn finish(resource: &ApiResource, mut value: Value) -> DynamicObject {
 
 /// Serializes the object with its `apiVersion` and `kind`, as a create request needs.
 #[must_use]
-pub fn complete(resource: &ApiResource, object: &DynamicObject) -> Value {
+pub fn with_type_meta(resource: &ApiResource, object: &DynamicObject) -> Value {
     let mut value = serde_json::to_value(object).unwrap_or_default();
     value["apiVersion"] = Value::String(resource.api_version.clone());
     value["kind"] = Value::String(resource.kind.clone());
@@ -52,50 +52,50 @@ pub fn complete(resource: &ApiResource, object: &DynamicObject) -> Value {
 
 /// Returns whether the hash annotation or any desired label differs on the live object.
 #[must_use]
-pub fn outdated(wanted: &DynamicObject, found: &DynamicObject) -> bool {
-    let labels_kept = wanted
+pub fn is_outdated(desired: &DynamicObject, actual: &DynamicObject) -> bool {
+    let labels_match = desired
         .labels()
         .iter()
-        .all(|(k, v)| found.labels().get(k) == Some(v));
-    wanted.annotations().get(HASH) != found.annotations().get(HASH) || !labels_kept
+        .all(|(k, v)| actual.labels().get(k) == Some(v));
+    desired.annotations().get(HASH_ANNOTATION) != actual.annotations().get(HASH_ANNOTATION) || !labels_match
 }
 
 /// Returns whether the live object is outdated, or a field that the operator sets was edited.
 #[must_use]
-pub fn differs(wanted: &DynamicObject, found: &DynamicObject) -> bool {
-    outdated(wanted, found) || !covers(&found.data, &wanted.data)
+pub fn needs_update(desired: &DynamicObject, actual: &DynamicObject) -> bool {
+    is_outdated(desired, actual) || !is_superset(&actual.data, &desired.data)
 }
 
 /// Returns whether `actual` contains every field of `desired`. Lists are compared item by item, in
 /// order. Quantities are compared numerically, because the API server normalizes them.
-fn covers(found: &Value, wanted: &Value) -> bool {
-    match (found, wanted) {
-        (Value::Object(found), Value::Object(wanted)) => wanted.iter().all(|(key, wanted)| {
-            found.get(key).is_some_and(|found| match key.as_str() {
-                "requests" | "limits" => same_amounts(found, wanted),
-                "sizeLimit" => same_amount(found, wanted),
-                _ => covers(found, wanted),
+fn is_superset(actual: &Value, desired: &Value) -> bool {
+    match (actual, desired) {
+        (Value::Object(actual), Value::Object(desired)) => desired.iter().all(|(key, desired)| {
+            actual.get(key).is_some_and(|actual| match key.as_str() {
+                "requests" | "limits" => quantities_match(actual, desired),
+                "sizeLimit" => quantity_matches(actual, desired),
+                _ => is_superset(actual, desired),
             })
         }),
-        (Value::Array(found), Value::Array(wanted)) => {
-            found.len() == wanted.len() && found.iter().zip(wanted).all(|(f, w)| covers(f, w))
+        (Value::Array(actual), Value::Array(desired)) => {
+            actual.len() == desired.len() && actual.iter().zip(desired).all(|(f, w)| is_superset(f, w))
         }
-        _ => found == wanted,
+        _ => actual == desired,
     }
 }
 
 /// Like [`is_superset`], for a map of quantities.
-fn same_amounts(found: &Value, wanted: &Value) -> bool {
-    let wanted = wanted.as_object().into_iter().flatten();
-    wanted
+fn quantities_match(actual: &Value, desired: &Value) -> bool {
+    let desired = desired.as_object().into_iter().flatten();
+    desired
         .into_iter()
-        .all(|(key, wanted)| found.get(key).is_some_and(|f| same_amount(f, wanted)))
+        .all(|(key, desired)| actual.get(key).is_some_and(|f| quantity_matches(f, desired)))
 }
 
-fn same_amount(found: &Value, wanted: &Value) -> bool {
-    match (found, wanted) {
-        (Value::String(found), Value::String(wanted)) => quantity::same(found, wanted),
-        _ => found == wanted,
+fn quantity_matches(actual: &Value, desired: &Value) -> bool {
+    match (actual, desired) {
+        (Value::String(actual), Value::String(desired)) => quantity::same(actual, desired),
+        _ => actual == desired,
     }
 }
 
@@ -129,7 +129,7 @@ pub fn port_rule(port: u16) -> Value {
 }
 
 /// Sets the tolerations and the priority class in a pod spec, if they are configured.
-pub fn schedule(pod: &mut Value, tolerations: &[Toleration], priority_class: Option<&str>) {
+pub fn set_scheduling(pod: &mut Value, tolerations: &[Toleration], priority_class: Option<&str>) {
     if !tolerations.is_empty() {
         pod["tolerations"] = json!(tolerations);
     }
@@ -163,19 +163,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_amount_that_the_api_server_writes_in_its_own_words_is_no_difference() {
-        let wanted = |cpu: &str, memory: &str| {
+    fn normalized_quantity_is_not_drift() {
+        let desired = |cpu: &str, memory: &str| {
             json!({ "spec": { "containers": [{ "name": "0.5", "resources": {
                 "requests": { "cpu": cpu }, "limits": { "memory": memory },
             } }] } })
         };
-        let found = wanted("500m", "1Gi");
-        assert!(covers(&found, &wanted("0.5", "1024Mi")));
-        assert!(!covers(&found, &wanted("0.6", "1Gi")));
-        assert!(!covers(&found, &wanted("0.5", "1G")));
+        let actual = desired("500m", "1Gi");
+        assert!(is_superset(&actual, &desired("0.5", "1024Mi")));
+        assert!(!is_superset(&actual, &desired("0.6", "1Gi")));
+        assert!(!is_superset(&actual, &desired("0.5", "1G")));
         // Other values are compared literally.
         let named = json!({ "spec": { "containers": [{ "name": "500m" }] } });
         let other = json!({ "spec": { "containers": [{ "name": "0.5" }] } });
-        assert!(!covers(&named, &other));
+        assert!(!is_superset(&named, &other));
     }
 }

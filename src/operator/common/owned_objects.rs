@@ -15,30 +15,30 @@ use kube::{Api, Resource, ResourceExt};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-use super::context::{Context, bounded, words};
+use super::context::{Context, call_api, format_error};
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::{labels, names, text};
 
 /// The `action` field of the operator's events.
-pub const ACTION: &str = "Reconcile";
+pub const EVENT_ACTION: &str = "Reconcile";
 /// The grace period for a fenced pod. The pod's own grace period allows for a switchover, and a
 /// hanging process would violate the residency policy for all of that time.
-const FENCE_GRACE: u32 = 2;
+const FENCE_GRACE_SECONDS: u32 = 2;
 /// The reporting controller of the operator's events.
-pub const REPORTER: &str = "domicile.dev/operator";
+pub const EVENT_REPORTER: &str = "domicile.dev/operator";
 
 /// The result of writing a Secret.
-pub struct WrittenSecret {
+pub struct SecretWriteResult {
     /// The Secret before the write, if it existed.
-    pub earlier: Option<Secret>,
+    pub previous: Option<Secret>,
     /// Whether the Secret was created or modified.
     pub changed: bool,
 }
 
 /// Returns Domicile's own annotations and labels of a Secret. Other controllers may add theirs.
-fn notes(secret: &Secret) -> Vec<(&String, &String)> {
-    let all = secret.annotations().iter().chain(secret.labels());
-    all.filter(|(key, _)| key.contains(labels::MANAGED_BY_VALUE))
+fn managed_metadata(secret: &Secret) -> Vec<(&String, &String)> {
+    let entries = secret.annotations().iter().chain(secret.labels());
+    entries.filter(|(key, _)| key.contains(labels::MANAGED_BY_VALUE))
         .collect()
 }
 
@@ -55,7 +55,7 @@ pub struct ApplyError {
 
 /// Describes why `step` failed. Omits the API call's own "failed to …" when it repeats the verb of the step.
 fn step_cause(step: &str, source: &anyhow::Error) -> String {
-    let message = words(source);
+    let message = format_error(source);
     let verb = step.split(' ').next().unwrap_or_default();
     match message.split_once(": ") {
         Some((call, cause)) if call.starts_with(&format!("failed to {verb} ")) => cause.to_owned(),
@@ -67,9 +67,9 @@ impl ApplyError {
     /// Wraps the error of a step, and derives the condition reason from it.
     #[must_use]
     pub fn new(step: String, source: anyhow::Error) -> Self {
-        let reason = if source.is::<Taken>() {
+        let reason = if source.is::<NameConflictError>() {
             reasons::NAME_TAKEN
-        } else if is_refused(&source) {
+        } else if is_admission_denied(&source) {
             reasons::REFUSED
         } else {
             reasons::APPLY_FAILED
@@ -84,23 +84,23 @@ impl ApplyError {
 
 /// Overrides the Ready, Reconciling and Stalled conditions to report a failed step. Only a name
 /// conflict stalls the object.
-pub fn blame(verdicts: &mut [ConditionDraft], error: &ApplyError) {
-    let taken = error.reason == reasons::NAME_TAKEN;
-    for verdict in verdicts {
-        let status = match verdict.kind {
+pub fn report_apply_error(drafts: &mut [ConditionDraft], error: &ApplyError) {
+    let is_name_conflict = error.reason == reasons::NAME_TAKEN;
+    for draft in drafts {
+        let status = match draft.kind {
             conditions::READY => false,
-            conditions::RECONCILING => !taken,
-            conditions::STALLED => taken,
+            conditions::RECONCILING => !is_name_conflict,
+            conditions::STALLED => is_name_conflict,
             _ => continue,
         };
-        *verdict = ConditionDraft::new(verdict.kind, status, error.reason, error.to_string());
+        *draft = ConditionDraft::new(draft.kind, status, error.reason, error.to_string());
     }
 }
 
 /// An object with a required name exists but belongs to another owner.
 #[derive(Debug, thiserror::Error)]
 #[error("{kind} {name} already exists and does not belong to this {owner}: {remedy}")]
-pub struct Taken {
+pub struct NameConflictError {
     kind: String,
     name: String,
     owner: &'static str,
@@ -114,9 +114,9 @@ pub struct OwnedObjects<'a> {
     /// The owner's API resource.
     pub resource: ApiResource,
     /// The noun for the owner in messages, such as "store".
-    pub what: &'static str,
+    pub owner_noun: &'static str,
     /// The label that holds the owner's name on its objects.
-    pub label: &'static str,
+    pub owner_label: &'static str,
     /// The owner's metadata, as observed.
     pub meta: &'a ObjectMeta,
     /// The reference to the owner in events.
@@ -124,17 +124,17 @@ pub struct OwnedObjects<'a> {
 }
 
 impl<'a> OwnedObjects<'a> {
-    pub fn of<K: Resource<DynamicType = ()>>(
+    pub fn new<K: Resource<DynamicType = ()>>(
         ctx: &'a Context,
         owner: &'a K,
-        what: &'static str,
-        label: &'static str,
+        owner_noun: &'static str,
+        owner_label: &'static str,
     ) -> Self {
         Self {
             ctx,
             resource: ApiResource::erase::<K>(&()),
-            what,
-            label,
+            owner_noun,
+            owner_label,
             meta: owner.meta(),
             reference: owner.object_ref(&()),
         }
@@ -173,7 +173,7 @@ impl<'a> OwnedObjects<'a> {
             "metadata": { "uid": self.meta.uid, "finalizers": [finalizer] },
         });
         let params = PatchParams::apply(manager).force();
-        bounded(
+        call_api(
             "add the finalizer",
             self.api(&self.resource)
                 .patch(self.name(), &params, &Patch::Apply(patch)),
@@ -187,7 +187,7 @@ impl<'a> OwnedObjects<'a> {
     /// An owner that was deleted or changed is not an error, because a change triggers another
     /// reconcile.
     pub async fn remove_finalizer(&self, finalizer: &str) -> anyhow::Result<()> {
-        let left: Vec<&String> = self
+        let remaining: Vec<&String> = self
             .meta
             .finalizers
             .iter()
@@ -195,9 +195,9 @@ impl<'a> OwnedObjects<'a> {
             .filter(|f| *f != finalizer)
             .collect();
         let patch = json!({ "metadata": {
-            "uid": self.meta.uid, "resourceVersion": self.meta.resource_version, "finalizers": left,
+            "uid": self.meta.uid, "resourceVersion": self.meta.resource_version, "finalizers": remaining,
         } });
-        let done = bounded(
+        let result = call_api(
             "remove the finalizer",
             self.api(&self.resource).patch(
                 self.name(),
@@ -206,7 +206,7 @@ impl<'a> OwnedObjects<'a> {
             ),
         )
         .await;
-        match done {
+        match result {
             Err(error) if !is_not_found(&error) && !is_conflict(&error) => Err(error),
             _ => Ok(()),
         }
@@ -218,11 +218,11 @@ impl<'a> OwnedObjects<'a> {
     /// reconcile.
     pub async fn remove_annotation(&self, name: &str, value: &str) -> anyhow::Result<()> {
         let api = self.api(&self.resource);
-        let read = bounded("read the annotated object", api.get_opt(self.name())).await?;
+        let latest = call_api("read the annotated object", api.get_opt(self.name())).await?;
         let unchanged = |o: &DynamicObject| {
             o.uid() == self.meta.uid && o.annotations().get(name).is_some_and(|v| v == value)
         };
-        let Some(current) = read.filter(unchanged) else {
+        let Some(current) = latest.filter(unchanged) else {
             // The annotation or the owner has changed in the meantime.
             return Ok(());
         };
@@ -230,12 +230,12 @@ impl<'a> OwnedObjects<'a> {
             "uid": current.uid(), "resourceVersion": current.resource_version(), "annotations": { name: null },
         } });
         let patch = Patch::Merge(patch);
-        let done = bounded(
+        let result = call_api(
             "remove the annotation",
             api.patch(self.name(), &PatchParams::default(), &patch),
         )
         .await;
-        match done {
+        match result {
             Err(error) if !is_not_found(&error) && !is_conflict(&error) => Err(error),
             _ => Ok(()),
         }
@@ -244,23 +244,23 @@ impl<'a> OwnedObjects<'a> {
     /// Creates an object. An existing object with that name is an error only if it belongs to
     /// another owner.
     pub async fn create(&self, resource: &ApiResource, value: &Value) -> anyhow::Result<()> {
-        let wanted: DynamicObject = serde_json::from_value(value.clone())?;
+        let desired: DynamicObject = serde_json::from_value(value.clone())?;
         let api = self.api(resource);
         let params = PostParams {
             field_manager: Some(names::OPERATOR_FIELD_MANAGER.to_owned()),
             ..Default::default()
         };
-        match bounded("create the object", api.create(&params, &wanted)).await {
+        match call_api("create the object", api.create(&params, &desired)).await {
             Ok(_) => Ok(()),
             // The object may be ours, created by a client retry or by a recent reconcile.
-            Err(error) if already_exists(&error) => {
-                let name = wanted.name_any();
-                let found = bounded("read the existing object", api.get(&name)).await?;
-                self.must_own(
+            Err(error) if is_already_exists(&error) => {
+                let name = desired.name_any();
+                let existing = call_api("read the existing object", api.get(&name)).await?;
+                self.check_ownership(
                     &resource.kind,
                     &name,
-                    found.labels(),
-                    found.owner_references(),
+                    existing.labels(),
+                    existing.owner_references(),
                 )
             }
             Err(error) => Err(error),
@@ -269,31 +269,31 @@ impl<'a> OwnedObjects<'a> {
 
     /// Fails with [`NameConflictError`] unless the labels and owner references show that an object
     /// belongs to this owner.
-    pub fn must_own(
+    pub fn check_ownership(
         &self,
         kind: &str,
         name: &str,
-        found: &BTreeMap<String, String>,
+        object_labels: &BTreeMap<String, String>,
         owners: &[OwnerReference],
     ) -> anyhow::Result<()> {
-        let labelled = found.get(self.label).map(String::as_str) == self.meta.name.as_deref()
-            && found
+        let labeled = object_labels.get(self.owner_label).map(String::as_str) == self.meta.name.as_deref()
+            && object_labels
                 .get(labels::MANAGED_BY)
                 .is_some_and(|v| v == labels::MANAGED_BY_VALUE);
         let uid = self.meta.uid.as_ref();
         let foreign = owners
             .iter()
             .any(|o| o.controller == Some(true) && Some(&o.uid) != uid);
-        if labelled && !foreign {
+        if labeled && !foreign {
             Ok(())
         } else {
-            Err(Taken {
+            Err(NameConflictError {
                 kind: kind.to_owned(),
                 name: name.to_owned(),
-                owner: self.what,
+                owner: self.owner_noun,
                 remedy: format!(
                     "use another name for the {}, or delete the existing object if it is not needed",
-                    self.what
+                    self.owner_noun
                 ),
             }
             .into())
@@ -304,7 +304,7 @@ impl<'a> OwnedObjects<'a> {
     pub async fn update(
         &self,
         resource: &ApiResource,
-        wanted: &DynamicObject,
+        desired: &DynamicObject,
     ) -> anyhow::Result<()> {
         // Use a merge patch, which replaces whole lists. Server-side apply would keep a port that a
         // user renumbered next to ours, and the API server would reject the duplicate name forever.
@@ -312,10 +312,10 @@ impl<'a> OwnedObjects<'a> {
             field_manager: Some(names::OPERATOR_FIELD_MANAGER.to_owned()),
             ..Default::default()
         };
-        bounded(
+        call_api(
             "update the object",
             self.api(resource)
-                .patch(&wanted.name_any(), &params, &Patch::Merge(wanted)),
+                .patch(&desired.name_any(), &params, &Patch::Merge(desired)),
         )
         .await?;
         Ok(())
@@ -336,14 +336,14 @@ impl<'a> OwnedObjects<'a> {
     /// one or is already terminating. A pod that was already deleted or replaced is not an error.
     pub async fn fence(&self, name: &str, uid: &str) -> anyhow::Result<()> {
         let pods = self.api(&ApiResource::erase::<Pod>(&()));
-        end(&pods, name, uid, Some(FENCE_GRACE)).await.map(drop)
+        delete_with_grace(&pods, name, uid, Some(FENCE_GRACE_SECONDS)).await.map(drop)
     }
 
     /// Force-deletes the pod with this UID, as if its node had failed. Returns whether the pod
     /// existed.
     pub async fn kill(&self, name: &str, uid: &str) -> anyhow::Result<bool> {
         let pods = self.api(&ApiResource::erase::<Pod>(&()));
-        end(&pods, name, uid, Some(0)).await
+        delete_with_grace(&pods, name, uid, Some(0)).await
     }
 
     /// Creates a Secret or replaces its contents. Fails if the Secret belongs to another owner.
@@ -352,45 +352,45 @@ impl<'a> OwnedObjects<'a> {
         &self,
         metadata: Value,
         content: impl IntoIterator<Item = (String, Vec<u8>)>,
-    ) -> anyhow::Result<WrittenSecret> {
+    ) -> anyhow::Result<SecretWriteResult> {
         let data = content.into_iter().map(|(k, v)| (k, ByteString(v)));
-        let mut wanted = Secret {
+        let mut desired = Secret {
             metadata: serde_json::from_value(metadata)?,
             data: Some(data.collect()),
             type_: Some("Opaque".to_owned()),
             ..Secret::default()
         };
-        let name = wanted.name_any();
-        let earlier = bounded("read the Secret", self.secrets().get_opt(&name)).await?;
+        let name = desired.name_any();
+        let previous = call_api("read the Secret", self.secrets().get_opt(&name)).await?;
         let mut changed = true;
-        match &earlier {
+        match &previous {
             None => {
                 let resource = ApiResource::erase::<Secret>(&());
-                self.create(&resource, &serde_json::to_value(&wanted)?)
+                self.create(&resource, &serde_json::to_value(&desired)?)
                     .await?;
             }
-            Some(found) => {
-                self.must_own("Secret", &name, found.labels(), found.owner_references())?;
-                changed = found.data != wanted.data || notes(found) != notes(&wanted);
+            Some(existing) => {
+                self.check_ownership("Secret", &name, existing.labels(), existing.owner_references())?;
+                changed = existing.data != desired.data || managed_metadata(existing) != managed_metadata(&desired);
                 if changed {
-                    wanted.metadata.resource_version = found.resource_version();
+                    desired.metadata.resource_version = existing.resource_version();
                     let (api, params) = (self.secrets(), PostParams::default());
-                    let replaced = api.replace(&name, &params, &wanted);
-                    bounded("update the Secret", replaced).await?;
+                    let replaced = api.replace(&name, &params, &desired);
+                    call_api("update the Secret", replaced).await?;
                 }
             }
         }
-        Ok(WrittenSecret { earlier, changed })
+        Ok(SecretWriteResult { previous, changed })
     }
 
     /// Publishes an event on the owner. A failure is only logged, because the operator's logs have
     /// the same information.
-    pub async fn tell(&self, reason: &str, warning: bool, note: &str) {
+    pub async fn emit_event(&self, reason: &str, warning: bool, note: &str) {
         let event = kube::runtime::events::Event {
-            type_: kind(warning),
+            type_: event_type(warning),
             reason: reason.to_owned(),
-            note: Some(short(note)),
-            action: ACTION.to_owned(),
+            note: Some(truncate_note(note)),
+            action: EVENT_ACTION.to_owned(),
             secondary: None,
         };
         self.publish(&event).await;
@@ -398,12 +398,12 @@ impl<'a> OwnedObjects<'a> {
 
     /// Like [`Self::emit_event`], for a prepared event.
     pub async fn publish(&self, event: &kube::runtime::events::Event) {
-        let written = bounded(
+        let request = call_api(
             "create the event",
             self.ctx.recorder.publish(event, &self.reference),
         );
-        if let Err(error) = written.await {
-            tracing::warn!(object = %self.name(), namespace = %self.namespace(), error = words(&error), "failed to record a \
+        if let Err(error) = request.await {
+            tracing::warn!(object = %self.name(), namespace = %self.namespace(), error = format_error(&error), "failed to record a \
                  Kubernetes event");
         }
     }
@@ -412,23 +412,23 @@ impl<'a> OwnedObjects<'a> {
 /// Deletes the object with this UID. An object that was already deleted or replaced is not an
 /// error.
 pub async fn delete(api: &Api<DynamicObject>, name: &str, uid: &str) -> anyhow::Result<()> {
-    end(api, name, uid, None).await.map(drop)
+    delete_with_grace(api, name, uid, None).await.map(drop)
 }
 
 /// Returns whether a pod is not terminating, or is terminating with a longer grace period than
 /// fencing allows.
 #[must_use]
-pub fn lingers(pod: &Pod) -> bool {
-    let ending = pod.metadata.deletion_timestamp.is_some();
-    !ending
+pub fn needs_fencing(pod: &Pod) -> bool {
+    let is_terminating = pod.metadata.deletion_timestamp.is_some();
+    !is_terminating
         || pod
             .metadata
             .deletion_grace_period_seconds
-            .is_none_or(|s| s > i64::from(FENCE_GRACE))
+            .is_none_or(|s| s > i64::from(FENCE_GRACE_SECONDS))
 }
 
 /// Deletes an object with a UID precondition. Returns whether the object existed.
-async fn end(
+async fn delete_with_grace(
     api: &Api<DynamicObject>,
     name: &str,
     uid: &str,
@@ -443,7 +443,7 @@ async fn end(
         grace_period_seconds: grace,
         ..DeleteParams::default()
     };
-    match bounded("delete the object", api.delete(name, &params)).await {
+    match call_api("delete the object", api.delete(name, &params)).await {
         Err(error) if is_not_found(&error) || is_conflict(&error) => Ok(false),
         Err(error) => Err(error),
         Ok(_) => Ok(true),
@@ -451,7 +451,7 @@ async fn end(
 }
 
 #[must_use]
-pub fn kind(warning: bool) -> EventType {
+pub fn event_type(warning: bool) -> EventType {
     if warning {
         EventType::Warning
     } else {
@@ -460,23 +460,23 @@ pub fn kind(warning: bool) -> EventType {
 }
 
 /// The API server rejects an event whose note is longer than this.
-const NOTE_MAX: usize = 1024;
+const MAX_EVENT_NOTE_BYTES: usize = 1024;
 
 /// Truncates a note to the length that an event allows.
 #[must_use]
-pub fn short(note: &str) -> String {
-    text::cut(note, NOTE_MAX).to_owned()
+pub fn truncate_note(note: &str) -> String {
+    text::cut(note, MAX_EVENT_NOTE_BYTES).to_owned()
 }
 
 #[must_use]
-pub fn already_exists(error: &anyhow::Error) -> bool {
+pub fn is_already_exists(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref::<kube::Error>(), Some(kube::Error::Api(status)) if status.is_already_exists())
 }
 
 /// Returns whether admission rejected the object, for example because of a quota, a LimitRange, Pod
 /// Security or a policy. Excludes RBAC denials, which have the same status code.
 #[must_use]
-pub fn is_refused(error: &anyhow::Error) -> bool {
+pub fn is_admission_denied(error: &anyhow::Error) -> bool {
     let Some(kube::Error::Api(status)) = error.downcast_ref::<kube::Error>() else {
         return false;
     };
@@ -514,7 +514,7 @@ mod tests {
     use super::ApplyError;
 
     #[test]
-    fn an_apply_error_names_each_failed_action_once() {
+    fn apply_error_names_each_failed_action_once() {
         let message = |step: &str, call: &'static str| {
             let source = anyhow::anyhow!("quota exceeded").context(call);
             ApplyError::new(step.to_owned(), source).to_string()

@@ -24,7 +24,7 @@ pub struct Problem {
 
 /// Returns the reason of the first problem, and the messages of all problems joined together.
 #[must_use]
-pub fn sum_up(problems: &[Problem]) -> (&'static str, String) {
+pub fn summarize_problems(problems: &[Problem]) -> (&'static str, String) {
     let messages: Vec<&str> = problems.iter().map(|p| p.message.as_str()).collect();
     let reason = problems.first().map_or(reasons::UNKNOWN, |p| p.reason);
     (reason, messages.join("; "))
@@ -33,12 +33,12 @@ pub fn sum_up(problems: &[Problem]) -> (&'static str, String) {
 /// An object's reference to a residency policy, with the cluster state that is needed to resolve
 /// it.
 #[derive(Clone, Copy, Debug)]
-pub struct Subject<'a> {
+pub struct PolicyUsage<'a> {
     pub policy_name: &'a str,
     /// The referenced policy, if it exists.
     pub policy: Option<&'a ResidencyPolicy>,
     /// The policy that limits the namespace, if the namespace names one and it exists.
-    pub ceiling: Option<&'a ResidencyPolicy>,
+    pub namespace_policy: Option<&'a ResidencyPolicy>,
     pub namespace: &'a str,
     pub namespace_labels: &'a BTreeMap<String, String>,
     /// All Regions in the cluster.
@@ -47,21 +47,21 @@ pub struct Subject<'a> {
 
 /// The permissions that result from a policy in a namespace.
 #[derive(Clone, Debug)]
-pub struct Law {
+pub struct EffectivePolicy {
     /// What the referenced policy permits on its own.
-    pub own: Permissions,
+    pub policy_permissions: Permissions,
     /// What both the referenced policy and the namespace's policy permit.
     pub permissions: Permissions,
     /// Set if the referenced policy permits more than the namespace's policy.
-    pub beyond: Option<Problem>,
+    pub exceeds_namespace_policy: Option<Problem>,
 }
 
-impl Subject<'_> {
+impl PolicyUsage<'_> {
     /// Resolves the effective permissions.
     ///
     /// Fails if a policy is missing or the namespace may not use it. In that case, no region is
     /// permitted.
-    pub fn law(&self) -> Result<Law, Problem> {
+    pub fn resolve(&self) -> Result<EffectivePolicy, Problem> {
         let name = self.policy_name;
         let Some(policy) = self.policy else {
             return Err(Problem {
@@ -74,7 +74,7 @@ impl Subject<'_> {
         };
         let selector = policy.spec.namespaces.as_ref();
         if !namespace_permitted(selector, self.namespace_labels) {
-            let wanted: Vec<String> = selector
+            let required_labels: Vec<String> = selector
                 .into_iter()
                 .flat_map(|s| &s.match_labels)
                 .map(|(k, v)| format!("{k}={v}"))
@@ -84,40 +84,40 @@ impl Subject<'_> {
                 message: format!(
                     "namespace {} may not use ResidencyPolicy {name}: the policy is restricted to namespaces labeled {}",
                     self.namespace,
-                    wanted.join(", ")
+                    required_labels.join(", ")
                 ),
             });
         }
         let regions = || self.regions.iter().map(AsRef::as_ref);
-        let own = Permissions::resolve(policy, regions());
-        let ceiling = self
-            .ceiling()?
+        let policy_permissions = Permissions::resolve(policy, regions());
+        let namespace_limit = self
+            .required_namespace_policy()?
             .map(|policy| Permissions::resolve(policy, regions()));
-        let Some(ceiling) = ceiling else {
-            return Ok(Law {
-                permissions: own.clone(),
-                own,
-                beyond: None,
+        let Some(namespace_limit) = namespace_limit else {
+            return Ok(EffectivePolicy {
+                permissions: policy_permissions.clone(),
+                policy_permissions,
+                exceeds_namespace_policy: None,
             });
         };
-        let beyond = (!own.lies_within(&ceiling)).then(|| Problem {
+        let exceeds_namespace_policy = (!policy_permissions.lies_within(&namespace_limit)).then(|| Problem {
             reason: reasons::BEYOND_CEILING,
-            message: beyond_ceiling(name, ceiling.policy(), self.namespace),
+            message: beyond_ceiling(name, namespace_limit.policy(), self.namespace),
         });
-        Ok(Law {
-            permissions: own.clone().under(ceiling),
-            own,
-            beyond,
+        Ok(EffectivePolicy {
+            permissions: policy_permissions.clone().under(namespace_limit),
+            policy_permissions,
+            exceeds_namespace_policy,
         })
     }
 
     /// Returns the policy that the namespace's label names, if it has that label. Fails if the
     /// policy does not exist.
-    fn ceiling(&self) -> Result<Option<&ResidencyPolicy>, Problem> {
+    fn required_namespace_policy(&self) -> Result<Option<&ResidencyPolicy>, Problem> {
         let Some(name) = self.namespace_labels.get(labels::RESIDENCY) else {
             return Ok(None);
         };
-        match self.ceiling {
+        match self.namespace_policy {
             Some(policy) => Ok(Some(policy)),
             None => Err(Problem {
                 reason: reasons::POLICY_NOT_FOUND,

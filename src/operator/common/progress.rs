@@ -12,7 +12,7 @@ pub enum Progress {
     /// A user must intervene.
     Stalled,
     /// The operator is deliberately leaving the object alone. All three conditions are false.
-    Resting,
+    Idle,
 }
 
 impl Progress {
@@ -25,10 +25,10 @@ impl Progress {
             (conditions::RECONCILING, Self::Reconciling),
             (conditions::STALLED, Self::Stalled),
         ]
-        .map(|(kind, of)| {
-            let speaks = self == of || of == Self::Ready;
-            let message = if speaks { message } else { "" };
-            ConditionDraft::new(kind, self == of, reason, message)
+        .map(|(kind, state)| {
+            let has_message = self == state || state == Self::Ready;
+            let message = if has_message { message } else { "" };
+            ConditionDraft::new(kind, self == state, reason, message)
         })
     }
 }

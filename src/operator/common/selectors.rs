@@ -6,11 +6,11 @@ use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorTerm, Pod};
 use domicile_rules::residency::violations::{Affinity, Requirement};
 
 #[must_use]
-pub fn affinity(selector: &NodeSelector) -> Affinity {
-    selector.node_selector_terms.iter().map(term).collect()
+pub fn to_affinity(selector: &NodeSelector) -> Affinity {
+    selector.node_selector_terms.iter().map(term_requirements).collect()
 }
 
-fn term(term: &NodeSelectorTerm) -> Vec<Requirement> {
+fn term_requirements(term: &NodeSelectorTerm) -> Vec<Requirement> {
     let labels = term.match_expressions.iter().flatten();
     let fields = term.match_fields.iter().flatten();
     labels
@@ -27,7 +27,7 @@ fn term(term: &NodeSelectorTerm) -> Vec<Requirement> {
 
 /// Returns the pod's required node affinity. An empty result means that any node matches.
 #[must_use]
-pub fn required_by(pod: &Pod) -> Affinity {
+pub fn required_node_affinity(pod: &Pod) -> Affinity {
     let affinity = pod.spec.as_ref().and_then(|s| s.affinity.as_ref());
     let nodes = affinity.and_then(|a| a.node_affinity.as_ref());
     nodes
@@ -35,6 +35,6 @@ pub fn required_by(pod: &Pod) -> Affinity {
             n.required_during_scheduling_ignored_during_execution
                 .as_ref()
         })
-        .map(self::affinity)
+        .map(self::to_affinity)
         .unwrap_or_default()
 }

@@ -16,47 +16,47 @@ pub struct Settings {
     pub pull_secrets: Vec<SecretRef>,
     /// Whether to create NetworkPolicies that allow the traffic of stores and workflows in a
     /// default-deny cluster.
-    pub open_network: bool,
+    pub create_network_policies: bool,
     /// Whether failover drills are disabled. A drill then reports the refusal in its status.
-    pub without_drills: bool,
+    pub drills_disabled: bool,
     /// The name of this Kubernetes cluster in the stores' cluster lists. Empty if it is not
     /// configured.
     pub cluster: String,
-    pub forbearance: Forbearance,
+    pub enforcement_limits: EnforcementLimits,
 }
 
 impl Settings {
     /// Returns the user ID for a pod's security context, or `None` if the platform assigns it.
     #[must_use]
-    pub fn user(&self, own: i64) -> Option<i64> {
-        (!self.assigned_users).then_some(own)
+    pub fn run_as_user(&self, image_uid: i64) -> Option<i64> {
+        (!self.assigned_users).then_some(image_uid)
     }
 
     /// Returns `configured`, or the default pull Secrets if it is empty.
     #[must_use]
-    pub fn pull_secrets<'a>(&'a self, named: &'a [SecretRef]) -> &'a [SecretRef] {
-        if named.is_empty() {
+    pub fn pull_secrets<'a>(&'a self, configured: &'a [SecretRef]) -> &'a [SecretRef] {
+        if configured.is_empty() {
             &self.pull_secrets
         } else {
-            named
+            configured
         }
     }
 }
 
 /// Limits on how quickly the operator stops data copies and stores to enforce residency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Forbearance {
+pub struct EnforcementLimits {
     /// How long a data copy keeps running after a rule change forbids it.
     pub grace: SignedDuration,
     /// The percentage of stores that may be stopped within 15 minutes.
-    pub most_stopped: u8,
+    pub max_stopped_percent: u8,
 }
 
-impl Default for Forbearance {
+impl Default for EnforcementLimits {
     fn default() -> Self {
         Self {
             grace: SignedDuration::from_mins(10),
-            most_stopped: 10,
+            max_stopped_percent: 10,
         }
     }
 }

@@ -10,18 +10,18 @@ use kube::api::{ApiResource, DynamicObject, Patch, PatchParams};
 use kube::{Api, Resource, ResourceExt};
 use serde_json::json;
 
-use super::context::{Context, bounded};
+use super::context::{Context, call_api};
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 
 /// Reports the parse error in the object's conditions. If the object is being deleted and
 /// `can_finalize` returns true, removes `finalizer` instead.
-pub async fn complain<K>(
+pub async fn report_parse_error<K>(
     ctx: &Context,
     namespace: &str,
     name: &str,
     error: &str,
     finalizer: &str,
-    may_go: impl Fn(&DynamicObject) -> bool,
+    can_finalize: impl Fn(&DynamicObject) -> bool,
 ) -> anyhow::Result<()>
 where
     K: Resource<Scope = NamespaceResourceScope>,
@@ -29,23 +29,23 @@ where
 {
     let resource = ApiResource::erase::<K>(&K::DynamicType::default());
     let api: Api<DynamicObject> = Api::namespaced_with(ctx.client.clone(), namespace, &resource);
-    let Some(object) = bounded("read the object", api.get_opt(name)).await? else {
+    let Some(object) = call_api("read the object", api.get_opt(name)).await? else {
         return Ok(());
     };
-    if object.metadata.deletion_timestamp.is_some() && may_go(&object) {
-        return release(&api, &object, finalizer).await;
+    if object.metadata.deletion_timestamp.is_some() && can_finalize(&object) {
+        return remove_finalizer(&api, &object, finalizer).await;
     }
     let old: Vec<Condition> =
         serde_json::from_value(object.data["status"]["conditions"].clone()).unwrap_or_default();
     let message =
         format!("the operator failed to parse this object and does not reconcile it: {error}");
-    let verdicts = [
+    let drafts = [
         ConditionDraft::new(conditions::READY, false, reasons::INVALID, message.clone()),
         ConditionDraft::new(conditions::STALLED, true, reasons::INVALID, message),
     ];
     let new = conditions::merge(
         &old,
-        &verdicts,
+        &drafts,
         object.meta().generation,
         jiff::Timestamp::now(),
     );
@@ -53,7 +53,7 @@ where
         return Ok(());
     }
     let patch = json!({ "metadata": { "uid": object.uid() }, "status": { "conditions": new } });
-    bounded(
+    call_api(
         "update the status",
         api.patch_status(name, &PatchParams::default(), &Patch::Merge(patch)),
     )
@@ -61,7 +61,7 @@ where
     Ok(())
 }
 
-async fn release(
+async fn remove_finalizer(
     api: &Api<DynamicObject>,
     object: &DynamicObject,
     finalizer: &str,
@@ -69,16 +69,16 @@ async fn release(
     if !object.finalizers().iter().any(|f| f == finalizer) {
         return Ok(());
     }
-    let left: Vec<&String> = object
+    let remaining: Vec<&String> = object
         .finalizers()
         .iter()
         .filter(|f| *f != finalizer)
         .collect();
     let patch = json!({ "metadata": {
-        "uid": object.uid(), "resourceVersion": object.resource_version(), "finalizers": left,
+        "uid": object.uid(), "resourceVersion": object.resource_version(), "finalizers": remaining,
     } });
     let name = object.name_any();
-    bounded(
+    call_api(
         "remove the finalizer",
         api.patch(&name, &PatchParams::default(), &Patch::Merge(patch)),
     )

@@ -12,47 +12,47 @@ use jiff::SignedDuration;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
-use crate::common::ask::ask;
+use crate::common::ask::get_json;
 
 /// Interval between polls of a drill's state, and between heartbeats. The client stops after eight
 /// missed heartbeats.
-pub const LOOK: Duration = Duration::from_millis(250);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Enough for an hour of per-second samples of about 60 bytes each.
-const LARGEST: usize = 512 << 10;
+const MAX_TIME_SERIES_BYTES: usize = 512 << 10;
 
 /// The latest response of the client.
 #[derive(Clone, Debug)]
-pub struct Heard {
+pub struct ClientReport {
     pub progress: Progress,
-    at: Instant,
+    received_at: Instant,
 }
 
-impl Heard {
+impl ClientReport {
     /// Creates a report that was received just now.
     #[must_use]
-    pub fn now(progress: Progress) -> Self {
+    pub fn new(progress: Progress) -> Self {
         Self {
             progress,
-            at: Instant::now(),
+            received_at: Instant::now(),
         }
     }
 
     /// Returns the time since the report was received.
     #[must_use]
-    pub fn ago(&self) -> SignedDuration {
-        SignedDuration::try_from(self.at.elapsed()).unwrap_or(SignedDuration::MAX)
+    pub fn age(&self) -> SignedDuration {
+        SignedDuration::try_from(self.received_at.elapsed()).unwrap_or(SignedDuration::MAX)
     }
 }
 
 /// Sends heartbeats that keep the client running until this future is dropped, and publishes each
 /// response to `reports`.
-pub async fn keep_going(orders: &Orders, heard: &watch::Sender<Option<Heard>>) {
-    let mut beat = interval(LOOK);
-    beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+pub async fn send_heartbeats(client: &Orders, reports: &watch::Sender<Option<ClientReport>>) {
+    let mut ticker = interval(POLL_INTERVAL);
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        beat.tick().await;
-        match orders.go_on().await {
-            Ok(progress) => drop(heard.send_replace(Some(Heard::now(progress)))),
+        ticker.tick().await;
+        match client.go_on().await {
+            Ok(progress) => drop(reports.send_replace(Some(ClientReport::new(progress)))),
             // The receiver detects an unresponsive client by the age of the last report.
             Err(error) => {
                 tracing::debug!(error = format!("{error:#}"), "drill client did not respond");
@@ -62,10 +62,10 @@ pub async fn keep_going(orders: &Orders, heard: &watch::Sender<Option<Heard>>) {
 }
 
 /// Fetches the client's per-second samples. Returns an empty list on failure.
-pub async fn course(address: IpAddr) -> Vec<Second> {
-    let to = SocketAddr::new(address, HTTP_PORT);
-    match timeout(Duration::from_secs(5), ask(to, COURSE, LARGEST)).await {
-        Ok(Ok(seconds)) => seconds,
+pub async fn fetch_time_series(address: IpAddr) -> Vec<Second> {
+    let socket_address = SocketAddr::new(address, HTTP_PORT);
+    match timeout(Duration::from_secs(5), get_json(socket_address, COURSE, MAX_TIME_SERIES_BYTES)).await {
+        Ok(Ok(samples)) => samples,
         Ok(Err(error)) => {
             tracing::warn!(
                 error = format!("{error:#}"),

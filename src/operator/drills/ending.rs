@@ -17,65 +17,65 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::{Api, Resource, ResourceExt};
 use tokio::time::{Instant, sleep};
 
-use super::client::course;
-use super::duty::patience;
-use super::removal::Removal;
+use super::client::fetch_time_series;
+use super::duty::start_window;
+use super::removal::RunCleanup;
 use super::reports;
-use super::run::{AGAIN, PATIENCE, Run};
-use crate::common::context::{bounded, words};
+use super::run::{RETRY_INTERVAL, RETRY_TIMEOUT, DrillRun};
+use crate::common::context::{call_api, format_error};
 use crate::common::owned_objects::{OwnedObjects, is_conflict, is_not_found};
 
-const LOOK_AGAIN: Duration = Duration::from_millis(500);
+const CLEANUP_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the cleanup waits for a store without a primary. The next primary drops the drill's
 /// database in any case.
-const PRIMARY_WITHIN: Duration = Duration::from_secs(300);
+const PRIMARY_WAIT_TIMEOUT: Duration = Duration::from_secs(300);
 /// Retry interval for saving a report once it has been failing for a while. The fix may need an
 /// administrator.
-const KEEP_AGAIN: Duration = Duration::from_secs(10);
-const ATTEMPTS: usize = 5;
+const REPORT_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+const MAX_FINALIZER_ATTEMPTS: usize = 5;
 /// Maximum number of per-second samples in a report.
-const SECONDS: usize = 600;
+const MAX_REPORT_SAMPLES: usize = 600;
 /// How many seconds before the fault a report's samples start.
-const BEFORE: i64 = 60;
+const SECONDS_BEFORE_FAULT: i64 = 60;
 
 /// A run that has been cleaned up but not yet reported.
 pub struct EndedRun {
-    run: Run,
+    run: DrillRun,
     record: DrillRecord,
 }
 
 /// Collects the measurements, cleans up and computes the verdict. Returns once the run's objects
 /// are deleted.
-pub async fn end(mut run: Run, end: RunEnd) -> EndedRun {
+pub async fn finish_run(mut run: DrillRun, end: RunEnd) -> EndedRun {
     let cause = match &end {
         RunEnd::Whole => "all steps completed".to_owned(),
         RunEnd::NoGoodMoment(missing) => format!("skipped: {}", missing.join("; ")),
         RunEnd::NoWrites => "writes did not resume".to_owned(),
-        RunEnd::ByPerson(why)
-        | RunEnd::LimitCrossed(why)
-        | RunEnd::NotMeasured(why)
-        | RunEnd::NotSurvived(why) => why.clone(),
+        RunEnd::ByPerson(message)
+        | RunEnd::LimitCrossed(message)
+        | RunEnd::NotMeasured(message)
+        | RunEnd::NotSurvived(message) => message.clone(),
     };
     tracing::info!(run = run.name, end = %cause, "ending drill run");
-    let seconds = match run.address {
-        Some(address) if run.client.is_some() => course(address).await,
+    let samples = match run.client_address {
+        Some(address) if run.client_progress.is_some() => fetch_time_series(address).await,
         _ => Vec::new(),
     };
     // Snapshot the store before the cleanup changes it.
     let store = run.store.clone();
-    let left_behind = remove(&mut run, &end).await;
+    let left_behind = clean_up_run(&mut run, &end).await;
     let (verdict, reasons) = match &store {
         Some(store) => verdict(&DrillOutcome {
             end: &end,
             expect: &run.drill().spec.expect,
-            broken: run.broken.as_ref().map(|(name, _)| name.as_str()),
+            broken: run.injected_fault.as_ref().map(|(name, _)| name.as_str()),
             store,
-            client: run.client.as_ref(),
+            client: run.client_progress.as_ref(),
             left_behind: &left_behind,
         }),
-        None => without_store(end),
+        None => verdict_without_store(end),
     };
-    let record = record(&run, store.as_deref(), verdict, reasons, seconds);
+    let record = build_record(&run, store.as_deref(), verdict, reasons, samples);
     EndedRun { run, record }
 }
 
@@ -89,27 +89,27 @@ impl EndedRun {
     /// indefinitely long.
     pub async fn report(self) {
         let Self { mut run, record } = self;
-        let unkept = keep(&mut run, &record).await;
+        let save_error = save_report_with_retry(&mut run, &record).await;
         let mut message = record.reasons.join("; ");
-        if let Some(why) = unkept {
-            message = format!("{message}; no report was saved: {why}");
+        if let Some(error) = save_error {
+            message = format!("{message}; no report was saved: {error}");
         }
-        if conclude(&mut run, &record, message.clone()).await {
+        if write_final_status(&mut run, &record, message.clone()).await {
             let (owned, verdict) = (run.owned(), record.verdict);
             let warning = !matches!(verdict, DrillVerdict::Passed | DrillVerdict::Skipped);
             let note = format!("{verdict:?}: {message}");
-            owned.tell(event_reasons::DRILL_ENDED, warning, &note).await;
+            owned.emit_event(event_reasons::DRILL_ENDED, warning, &note).await;
         }
-        release(&run).await;
+        remove_finalizer(&run).await;
     }
 }
 
 /// Returns the verdict of a run whose store never existed or was deleted.
-fn without_store(end: RunEnd) -> (DrillVerdict, Vec<String>) {
+fn verdict_without_store(end: RunEnd) -> (DrillVerdict, Vec<String>) {
     match end {
         RunEnd::NoGoodMoment(missing) => (DrillVerdict::Skipped, missing),
-        RunEnd::ByPerson(why) => (DrillVerdict::Stopped, vec![why]),
-        RunEnd::NotMeasured(why) => (DrillVerdict::Unclear, vec![why]),
+        RunEnd::ByPerson(message) => (DrillVerdict::Stopped, vec![message]),
+        RunEnd::NotMeasured(message) => (DrillVerdict::Unclear, vec![message]),
         _ => (
             DrillVerdict::Unclear,
             vec!["the store no longer exists".to_owned()],
@@ -119,55 +119,55 @@ fn without_store(end: RunEnd) -> (DrillVerdict, Vec<String>) {
 
 /// Deletes the run's objects, retrying indefinitely. Returns what had to be left behind: a database
 /// that no primary is available to drop.
-async fn remove(run: &mut Run, end: &RunEnd) -> Vec<String> {
-    let mut removal = Removal::default();
-    let begun = Instant::now();
-    let why = match end {
-        RunEnd::ByPerson(why)
-        | RunEnd::LimitCrossed(why)
-        | RunEnd::NotMeasured(why)
-        | RunEnd::NotSurvived(why) => format!("{why}; "),
+async fn clean_up_run(run: &mut DrillRun, end: &RunEnd) -> Vec<String> {
+    let mut cleanup = RunCleanup::default();
+    let started_at = Instant::now();
+    let cause = match end {
+        RunEnd::ByPerson(cause)
+        | RunEnd::LimitCrossed(cause)
+        | RunEnd::NotMeasured(cause)
+        | RunEnd::NotSurvived(cause) => format!("{cause}; "),
         RunEnd::NoWrites => "writes did not resume; ".to_owned(),
         RunEnd::Whole | RunEnd::NoGoodMoment(_) => String::new(),
     };
     loop {
         let (drills, drill) = (run.drills.clone(), run.drill().clone());
-        let patient = begun.elapsed() < PRIMARY_WITHIN;
-        let waits = !run.is_deleted() && patient;
-        let step = removal.step(&drills.ctx, &drill, run.name.as_deref(), waits);
-        let left = match step.await {
-            Ok(left) if left.is_empty() => {
-                let database = removal.undropped.take();
-                return database.filter(|_| !patient).into_iter().collect();
+        let within_timeout = started_at.elapsed() < PRIMARY_WAIT_TIMEOUT;
+        let wait_for_database = !run.is_deleted() && within_timeout;
+        let step = cleanup.advance(&drills.ctx, &drill, run.name.as_deref(), wait_for_database);
+        let remaining = match step.await {
+            Ok(remaining) if remaining.is_empty() => {
+                let database = cleanup.pending_database.take();
+                return database.filter(|_| !within_timeout).into_iter().collect();
             }
-            Ok(left) => left.join(", "),
-            Err(error) => words(&error),
+            Ok(remaining) => remaining.join(", "),
+            Err(error) => format_error(&error),
         };
-        let message = format!("{why}cleaning up the drill's resources, waiting for: {left}");
-        run.tell(DrillPhase::Removing, message).await;
-        sleep(LOOK_AGAIN).await;
+        let message = format!("{cause}cleaning up the drill's resources, waiting for: {remaining}");
+        run.report_progress(DrillPhase::Removing, message).await;
+        sleep(CLEANUP_POLL_INTERVAL).await;
     }
 }
 
 /// Builds the report of a run.
-fn record(
-    run: &Run,
+fn build_record(
+    run: &DrillRun,
     store: Option<&PrivacyDataStore>,
     verdict: DrillVerdict,
     reasons: Vec<String>,
-    seconds: Vec<Second>,
+    samples: Vec<Second>,
 ) -> DrillRecord {
-    let (drill, written) = (run.drill(), run.status.written());
+    let (drill, drill_status) = (run.drill(), run.status.last_written());
     let spec = drill.spec.clone();
-    let (broken, broken_at) = run.broken.clone().unzip();
+    let (victim, injected_at) = run.injected_fault.clone().unzip();
     let status = store.and_then(|s| s.status.as_ref());
     let failover = status.and_then(|s| s.last_failover.clone());
-    let caused = |at: &MicroTime| {
+    let promoted_after = |at: &MicroTime| {
         let promoted = failover.as_ref().and_then(|f| f.promoted_at.as_ref());
         promoted.is_some_and(|promoted| promoted.0 >= at.0)
     };
-    let since = run.client.as_ref().and_then(|c| c.since.clone());
-    let (seconds_from, seconds) = around(since, broken_at.as_ref(), seconds);
+    let since = run.client_progress.as_ref().and_then(|c| c.since.clone());
+    let (seconds_from, samples) = samples_around_fault(since, injected_at.as_ref(), samples);
     DrillRecord {
         namespace: drill.namespace().unwrap_or_default(),
         drill: drill.name_any(),
@@ -187,29 +187,29 @@ fn record(
         expect: spec.expect,
         verdict,
         reasons,
-        due_at: MicroTime(run.due),
+        due_at: MicroTime(run.due_at),
         ended_at: MicroTime(Timestamp::now()),
-        expected: written.expected.clone().filter(|_| run.name.is_some()),
-        failover: broken_at
+        expected: drill_status.expected.clone().filter(|_| run.name.is_some()),
+        failover: injected_at
             .as_ref()
-            .filter(|at| caused(at))
+            .filter(|at| promoted_after(at))
             .and(failover.clone()),
-        broken,
-        broken_at,
-        measured: measured(run),
-        requests: requests(run),
+        broken: victim,
+        broken_at: injected_at,
+        measured: final_measurements(run),
+        requests: final_request_measurements(run),
         seconds_from,
-        seconds,
+        seconds: samples,
         copies: status
             .iter()
             .flat_map(|s| &s.instances)
-            .map(place)
+            .map(instance_location)
             .collect(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
     }
 }
 
-fn place(entry: &domicile_api::privacy_data_store::InstanceStatus) -> CopyPlace {
+fn instance_location(entry: &domicile_api::privacy_data_store::InstanceStatus) -> CopyPlace {
     CopyPlace {
         instance: entry.name.clone(),
         region: entry.region.clone(),
@@ -220,54 +220,54 @@ fn place(entry: &domicile_api::privacy_data_store::InstanceStatus) -> CopyPlace 
 
 /// Returns the measurements once the client has verified its commits. Earlier values would wrongly
 /// show no data loss.
-fn measured(run: &Run) -> Option<DrillMeasured> {
-    let client = run.client.as_ref()?;
+fn final_measurements(run: &DrillRun) -> Option<DrillMeasured> {
+    let client = run.client_progress.as_ref()?;
     (client.phase == ClientPhase::Done).then(|| client.measured.clone())
 }
 
 /// Like [`final_measurements`], for the requests of the synthetic data subjects.
-fn requests(run: &Run) -> Option<RequestsMeasured> {
-    let client = run.client.as_ref()?;
-    let compared = client.phase == ClientPhase::Done;
-    client.requests.clone().filter(|_| compared)
+fn final_request_measurements(run: &DrillRun) -> Option<RequestsMeasured> {
+    let client = run.client_progress.as_ref()?;
+    let is_verified = client.phase == ClientPhase::Done;
+    client.requests.clone().filter(|_| is_verified)
 }
 
 /// Returns the start time and the samples of the window around the fault.
-fn around(
+fn samples_around_fault(
     since: Option<MicroTime>,
-    broken_at: Option<&MicroTime>,
-    seconds: Vec<Second>,
+    injected_at: Option<&MicroTime>,
+    samples: Vec<Second>,
 ) -> (Option<MicroTime>, Vec<Second>) {
-    let Some(since) = since.filter(|_| !seconds.is_empty()) else {
+    let Some(since) = since.filter(|_| !samples.is_empty()) else {
         return (None, Vec::new());
     };
-    let before = broken_at.map_or(0, |at| at.0.duration_since(since.0).as_secs() - BEFORE);
-    let skipped = usize::try_from(before).unwrap_or(0).min(seconds.len());
+    let window_start = injected_at.map_or(0, |at| at.0.duration_since(since.0).as_secs() - SECONDS_BEFORE_FAULT);
+    let skipped = usize::try_from(window_start).unwrap_or(0).min(samples.len());
     let offset = SignedDuration::from_secs(i64::try_from(skipped).unwrap_or(0));
     let from = since.0.saturating_add(offset).unwrap_or(since.0);
-    let kept = seconds.into_iter().skip(skipped).take(SECONDS).collect();
-    (Some(MicroTime(from)), kept)
+    let window = samples.into_iter().skip(skipped).take(MAX_REPORT_SAMPLES).collect();
+    (Some(MicroTime(from)), window)
 }
 
 /// Saves the report, with retries. Returns the error if it gives up, because publishing the verdict
 /// matters more than signing it.
-async fn keep(run: &mut Run, record: &DrillRecord) -> Option<String> {
-    let until = Instant::now() + PATIENCE;
+async fn save_report_with_retry(run: &mut DrillRun, record: &DrillRecord) -> Option<String> {
+    let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         let (ctx, drill) = (run.drills.ctx.clone(), run.drill().clone());
-        let error = match reports::keep(&ctx, &drill, record.clone()).await {
+        let error = match reports::save_report(&ctx, &drill, record.clone()).await {
             Ok(()) => return None,
             Err(error) => error,
         };
-        let (refused, late) = (reports::is_refused(&error), Instant::now() >= until);
+        let (refused, late) = (reports::is_refused(&error), Instant::now() >= deadline);
         let deleted = run.is_deleted();
-        let error = words(&error);
+        let error = format_error(&error);
         // Other errors are transient, or get fixed for all drills. A denial by this namespace's
         // admission rules may be permanent, and its users are waiting for the verdict.
         if refused && (late || deleted) || late && deleted {
             return Some(error);
         }
-        run.tell(
+        run.report_progress(
             DrillPhase::Removing,
             format!(
                 "the verdict is {:?} and cleanup is complete, but the report is not saved yet: {error}",
@@ -275,15 +275,15 @@ async fn keep(run: &mut Run, record: &DrillRecord) -> Option<String> {
             ),
         )
         .await;
-        sleep(if late { KEEP_AGAIN } else { AGAIN }).await;
+        sleep(if late { REPORT_RETRY_INTERVAL } else { RETRY_INTERVAL }).await;
     }
 }
 
 /// Writes the final status, with retries. Returns false if the drill no longer exists.
-async fn conclude(run: &mut Run, record: &DrillRecord, message: String) -> bool {
-    let next = next(run.drill(), record.ended_at.0);
+async fn write_final_status(run: &mut DrillRun, record: &DrillRecord, message: String) -> bool {
+    let next = next_run_time(run.drill(), record.ended_at.0);
     loop {
-        let written = run.status.write(|s| {
+        let update = run.status.update(|s| {
             s.phase = Some(DrillPhase::Ended);
             s.verdict = Some(record.verdict);
             s.message = Some(message.clone());
@@ -297,59 +297,59 @@ async fn conclude(run: &mut Run, record: &DrillRecord, message: String) -> bool 
             }
             s.next.clone_from(&next);
         });
-        match written.await {
+        match update.await {
             Ok(()) => return true,
             Err(error) if is_not_found(&error) || is_conflict(&error) => return false,
             Err(error) => tracing::warn!(
-                error = words(&error),
+                error = format_error(&error),
                 "failed to write the final drill status; retrying"
             ),
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
-fn next(drill: &FailoverDrill, ended: Timestamp) -> Option<MicroTime> {
+fn next_run_time(drill: &FailoverDrill, ended_at: Timestamp) -> Option<MicroTime> {
     let spec = &drill.spec;
     let schedule = spec.schedule.as_ref().filter(|_| !spec.suspend)?;
-    let next = next_due(schedule, &spec.except, ended, patience(drill), ended);
+    let next = next_due(schedule, &spec.except, ended_at, start_window(drill), ended_at);
     next.ok().map(MicroTime)
 }
 
 /// Removes the finalizer after the cleanup. If all attempts fail, the next reconcile retries.
-pub async fn release(run: &Run) {
+pub async fn remove_finalizer(run: &DrillRun) {
     let drill = run.drill();
     let namespace = drill.namespace().unwrap_or_default();
     let api: Api<FailoverDrill> = Api::namespaced(run.drills.ctx.client.clone(), &namespace);
-    for _ in 0..ATTEMPTS {
+    for _ in 0..MAX_FINALIZER_ATTEMPTS {
         // Read the latest version, because the removal is conditional on `resourceVersion`.
-        match bounded("get the FailoverDrill", api.get_opt(&drill.name_any())).await {
-            Ok(Some(found)) if found.uid() == drill.uid() => {
-                let ours = |f: &String| f == labels::FAILOVER_DRILL_FINALIZER;
-                if !found.finalizers().iter().any(ours) {
+        match call_api("get the FailoverDrill", api.get_opt(&drill.name_any())).await {
+            Ok(Some(latest)) if latest.uid() == drill.uid() => {
+                let is_drill_finalizer = |f: &String| f == labels::FAILOVER_DRILL_FINALIZER;
+                if !latest.finalizers().iter().any(is_drill_finalizer) {
                     return;
                 }
                 let ctx = &run.drills.ctx;
-                let owned = OwnedObjects::of(ctx, &found, "drill", labels::FAILOVER_DRILL);
-                let done = owned.remove_finalizer(labels::FAILOVER_DRILL_FINALIZER);
-                if let Err(error) = done.await {
+                let owned = OwnedObjects::new(ctx, &latest, "drill", labels::FAILOVER_DRILL);
+                let removal = owned.remove_finalizer(labels::FAILOVER_DRILL_FINALIZER);
+                if let Err(error) = removal.await {
                     tracing::warn!(
-                        error = words(&error),
+                        error = format_error(&error),
                         "failed to remove the drill finalizer; retrying"
                     );
                 }
             }
             Ok(_) => return,
             Err(error) => tracing::warn!(
-                error = words(&error),
+                error = format_error(&error),
                 "failed to remove the drill finalizer; retrying"
             ),
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
-impl Run {
+impl DrillRun {
     /// Returns whether the drill has been deleted or is terminating.
     fn is_deleted(&self) -> bool {
         let current = self.drills.current(self.drill());
@@ -358,7 +358,7 @@ impl Run {
 
     fn owned(&self) -> OwnedObjects<'_> {
         let drill: &FailoverDrill = self.drill();
-        OwnedObjects::of(&self.drills.ctx, drill, "drill", labels::FAILOVER_DRILL)
+        OwnedObjects::new(&self.drills.ctx, drill, "drill", labels::FAILOVER_DRILL)
     }
 }
 
@@ -367,24 +367,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_seconds_of_a_report_are_those_around_the_fault() {
+    fn report_keeps_samples_around_the_fault() {
         let at = |second: i64| MicroTime(Timestamp::from_second(second).unwrap());
-        let course = |count: u32| -> Vec<Second> {
+        let time_series = |count: u32| -> Vec<Second> {
             let second = |acknowledged| Second {
                 acknowledged,
                 ..Second::default()
             };
             (0..count).map(second).collect()
         };
-        let (from, kept) = around(Some(at(1000)), Some(&at(1100)), course(1000));
+        let (from, window) = samples_around_fault(Some(at(1000)), Some(&at(1100)), time_series(1000));
         assert_eq!(
-            (from, kept.len(), kept[0].acknowledged),
-            (Some(at(1040)), SECONDS, 40)
+            (from, window.len(), window[0].acknowledged),
+            (Some(at(1040)), MAX_REPORT_SAMPLES, 40)
         );
-        let (from, kept) = around(Some(at(1000)), Some(&at(1010)), course(30));
-        assert_eq!((from, kept.len()), (Some(at(1000)), 30));
-        let (from, kept) = around(Some(at(1000)), None, course(5));
-        assert_eq!((from, kept.len()), (Some(at(1000)), 5));
-        assert_eq!(around(None, None, course(5)), (None, Vec::new()));
+        let (from, window) = samples_around_fault(Some(at(1000)), Some(&at(1010)), time_series(30));
+        assert_eq!((from, window.len()), (Some(at(1000)), 30));
+        let (from, window) = samples_around_fault(Some(at(1000)), None, time_series(5));
+        assert_eq!((from, window.len()), (Some(at(1000)), 5));
+        assert_eq!(samples_around_fault(None, None, time_series(5)), (None, Vec::new()));
     }
 }

@@ -17,109 +17,109 @@ use kube::{Api, ResourceExt};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::removal::{self, Part};
-use super::run::{AGAIN, PATIENCE, Run};
-use crate::common::context::{self, bounded};
+use super::removal::{self, PatchTarget};
+use super::run::{RETRY_INTERVAL, RETRY_TIMEOUT, DrillRun};
+use crate::common::context::{self, call_api};
 use crate::common::owned_objects::OwnedObjects;
 use crate::store::{primary, successor};
 
 /// How often to try deleting the pod when a call fails and its outcome is unknown.
-const ATTEMPTS: usize = 5;
+const MAX_KILL_ATTEMPTS: usize = 5;
 
 /// The concrete action that implements a fault.
-enum Act {
+enum FaultAction {
     /// Force-delete the primary pod with this UID.
-    Kill(String),
+    KillPod(String),
     /// Switch over to this instance.
-    Promote(String),
+    Switchover(String),
     /// Freeze these instances for this duration.
-    StandStill(Vec<String>, Duration),
+    Freeze(Vec<String>, Duration),
 }
 
-impl Run {
+impl DrillRun {
     /// Injects the fault if the preconditions still hold. Otherwise reports the blockers and
     /// returns without injecting.
     ///
     /// Fails if the store would not survive the fault, if the blockers persist, or if the injection
     /// fails.
-    pub(super) async fn break_store(&mut self) -> Result<(), RunEnd> {
-        let store = self.fresh_store().await?;
-        let missing = self.in_the_way(&store).await?;
-        if !missing.is_empty() {
-            let steady = *self.steady.get_or_insert_with(Instant::now);
-            if steady.elapsed() >= PATIENCE {
-                return Err(waited_in_vain(&store, &self.drill().spec.fault, missing));
+    pub(super) async fn inject_fault(&mut self) -> Result<(), RunEnd> {
+        let store = self.fetch_store().await?;
+        let blockers = self.find_blockers(&store).await?;
+        if !blockers.is_empty() {
+            let blocked_since = *self.blocked_since.get_or_insert_with(Instant::now);
+            if blocked_since.elapsed() >= RETRY_TIMEOUT {
+                return Err(waited_in_vain(&store, &self.drill().spec.fault, blockers));
             }
-            let words = format!(
+            let message = format!(
                 "the load is steady, but fault injection is on hold: {}",
-                missing.join("; ")
+                blockers.join("; ")
             );
-            self.tell(DrillPhase::Loading, words).await;
-            sleep(AGAIN).await;
+            self.report_progress(DrillPhase::Loading, message).await;
+            sleep(RETRY_INTERVAL).await;
             return Ok(());
         }
         let fault = self.drill().spec.fault.clone();
         let kind = fault.kind;
         forecast(&store, &fault).map_err(RunEnd::NotSurvived)?;
-        let Some(leader) = primary::of(&store) else {
+        let Some(current_primary) = primary::current(&store) else {
             return Err(RunEnd::NotSurvived("the store has no primary".to_owned()));
         };
-        let victim = leader.name.to_owned();
-        let act = self.choose(&fault, &store, &victim).await?;
+        let victim = current_primary.name.to_owned();
+        let action = self.plan_action(&fault, &store, &victim).await?;
 
-        self.broken = Some((victim.clone(), MicroTime(Timestamp::now())));
-        let words = format!(
+        self.injected_fault = Some((victim.clone(), MicroTime(Timestamp::now())));
+        let message = format!(
             "injected fault {kind:?} on {victim}; waiting until another instance is primary, all instances are ready, and commits have \
              succeeded for 10 s"
         );
-        if let Err(error) = self.write(DrillPhase::Broken, words).await {
-            return Err(self.unbroken(&context::words(&error)));
+        if let Err(error) = self.write_status(DrillPhase::Broken, message).await {
+            return Err(self.abort_injection(&context::format_error(&error)));
         }
         // A user may have canceled the drill since the last check.
-        if let Err(end) = self.wanted() {
-            self.broken = None;
+        if let Err(end) = self.ensure_not_canceled() {
+            self.injected_fault = None;
             return Err(end);
         }
-        let done = match act {
-            Act::Kill(uid) => self.kill(&store, &victim, &uid).await,
-            Act::Promote(next) => {
-                self.asked_in = store.status.as_ref().and_then(|s| s.term);
-                self.promote(&store, &next).await
+        let injected = match action {
+            FaultAction::KillPod(uid) => self.kill_pod(&store, &victim, &uid).await,
+            FaultAction::Switchover(candidate) => {
+                self.switchover_term = store.status.as_ref().and_then(|s| s.term);
+                self.request_switchover(&store, &candidate).await
             }
-            Act::StandStill(instances, lasts) => self.stand_still(&store, instances, lasts).await,
+            FaultAction::Freeze(instances, duration) => self.freeze_instances(&store, instances, duration).await,
         };
-        match done {
+        match injected {
             Ok(true) => {}
-            Ok(false) => return Err(self.unbroken("the primary pod had already been deleted")),
-            Err(error) => return Err(RunEnd::NotMeasured(context::words(&error))),
+            Ok(false) => return Err(self.abort_injection("the primary pod had already been deleted")),
+            Err(error) => return Err(RunEnd::NotMeasured(context::format_error(&error))),
         }
         tracing::info!(instance = victim, fault = ?kind, "injected fault");
-        let owned = OwnedObjects::of(&self.drills.ctx, &store, "store", labels::STORE);
+        let owned = OwnedObjects::new(&self.drills.ctx, &store, "store", labels::STORE);
         let note = format!(
             "FailoverDrill {} injected fault {kind:?} on primary {victim}",
             self.drill().name_any()
         );
-        owned.tell(event_reasons::DRILL_BREAKS, false, &note).await;
+        owned.emit_event(event_reasons::DRILL_BREAKS, false, &note).await;
         Ok(())
     }
 
     /// Ends a run whose fault was called off at the last moment.
-    fn unbroken(&mut self, why: &str) -> RunEnd {
-        self.broken = None;
-        RunEnd::NotMeasured(format!("no fault was injected: {why}"))
+    fn abort_injection(&mut self, cause: &str) -> RunEnd {
+        self.injected_fault = None;
+        RunEnd::NotMeasured(format!("no fault was injected: {cause}"))
     }
 
     /// Returns the preconditions that currently prevent fault injection.
-    async fn in_the_way(&mut self, store: &PrivacyDataStore) -> Result<Vec<String>, RunEnd> {
+    async fn find_blockers(&mut self, store: &PrivacyDataStore) -> Result<Vec<String>, RunEnd> {
         let drill = self.drill().clone();
         let namespace = drill.namespace().unwrap_or_default();
         let (drills, run) = (self.drills.clone(), self.name.clone());
         let name = &drill.spec.store_ref.name;
-        let survey = self
-            .insist(|| drills.survey(&namespace, name, run.as_deref()))
+        let activity = self
+            .retry(|| drills.list_conflicting_activity(&namespace, name, run.as_deref()))
             .await?;
         let workflows = drills.workflows_in(&namespace);
-        let mut around = Surroundings {
+        let mut surroundings = Surroundings {
             workflows: &workflows,
             except: &drill.spec.except,
             fault: &drill.spec.fault,
@@ -127,105 +127,105 @@ impl Run {
             left_over: &[],
             test_restore: false,
         };
-        survey.add_to(&mut around);
-        Ok(to_begin(store, &around, Timestamp::now()))
+        activity.add_to(&mut surroundings);
+        Ok(to_begin(store, &surroundings, Timestamp::now()))
     }
 
     /// Resolves the fault to a concrete action on the store's current instances.
-    async fn choose(
+    async fn plan_action(
         &mut self,
         fault: &DrillFault,
         store: &PrivacyDataStore,
         victim: &str,
-    ) -> Result<Act, RunEnd> {
-        if let Some(lasts) = fault.lasts() {
-            let hit = victims(store, fault, victim).map_err(|why| self.unbroken(&why))?;
-            return Ok(Act::StandStill(hit, lasts));
+    ) -> Result<FaultAction, RunEnd> {
+        if let Some(duration) = fault.lasts() {
+            let targets = victims(store, fault, victim).map_err(|cause| self.abort_injection(&cause))?;
+            return Ok(FaultAction::Freeze(targets, duration));
         }
         if fault.kind == FaultKind::HandOver {
-            let next = successor::best(store).map(str::to_owned);
-            return next.map(Act::Promote).ok_or_else(|| {
+            let candidate = successor::best_switchover_target(store).map(str::to_owned);
+            return candidate.map(FaultAction::Switchover).ok_or_else(|| {
                 RunEnd::NotSurvived("no standby is ready and eligible for promotion".to_owned())
             });
         }
         let namespace = store.namespace().unwrap_or_default();
         let pods: Api<Pod> = Api::namespaced(self.drills.ctx.client.clone(), &namespace);
         let pod = self
-            .insist(|| bounded("get the primary pod", pods.get_opt(victim)))
+            .retry(|| call_api("get the primary pod", pods.get_opt(victim)))
             .await?;
-        let ours = |pod: &Pod| {
+        let is_live_instance = |pod: &Pod| {
             pod.labels().get(labels::STORE) == Some(&store.name_any())
                 && pod.metadata.deletion_timestamp.is_none()
         };
-        let uid = pod.filter(ours).and_then(|pod| pod.uid());
-        uid.map(Act::Kill)
-            .ok_or_else(|| self.unbroken(&format!("primary {victim} has no running pod to kill")))
+        let uid = pod.filter(is_live_instance).and_then(|pod| pod.uid());
+        uid.map(FaultAction::KillPod)
+            .ok_or_else(|| self.abort_injection(&format!("primary {victim} has no running pod to kill")))
     }
 
     /// Force-deletes the pod, with retries. Returns whether the pod existed.
-    async fn kill(&self, store: &PrivacyDataStore, pod: &str, uid: &str) -> anyhow::Result<bool> {
-        let owned = OwnedObjects::of(&self.drills.ctx, store, "store", labels::STORE);
+    async fn kill_pod(&self, store: &PrivacyDataStore, pod: &str, uid: &str) -> anyhow::Result<bool> {
+        let owned = OwnedObjects::new(&self.drills.ctx, store, "store", labels::STORE);
         let mut attempt = 1;
         loop {
             match owned.kill(pod, uid).await {
                 // If the pod is missing on a retry, an earlier attempt deleted it.
-                Ok(there) => return Ok(there || attempt > 1),
-                Err(error) if attempt == ATTEMPTS => return Err(error),
+                Ok(existed) => return Ok(existed || attempt > 1),
+                Err(error) if attempt == MAX_KILL_ATTEMPTS => return Err(error),
                 Err(error) => tracing::warn!(
-                    error = context::words(&error),
+                    error = context::format_error(&error),
                     "failed to kill the primary pod; retrying"
                 ),
             }
             attempt += 1;
-            sleep(AGAIN).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 
     /// Freezes the instances. They resume after `duration`, or when the run withdraws its
     /// annotation.
-    async fn stand_still(
+    async fn freeze_instances(
         &self,
         store: &PrivacyDataStore,
         instances: Vec<String>,
-        lasts: Duration,
+        duration: Duration,
     ) -> anyhow::Result<bool> {
         let run = self.name.clone().unwrap_or_default();
-        let order = StandStill {
+        let request = StandStill {
             drill: self.drill().name_any(),
             instances,
-            until: MicroTime(Timestamp::now() + lasts),
+            until: MicroTime(Timestamp::now() + duration),
             sessions_hang: self.drill().spec.fault.kind == FaultKind::Frozen,
         };
-        let wanted =
-            json!({ "metadata": { "annotations": { labels::STAND_STILL: order.annotation() } } });
-        removal::say(&self.stores(), store, &run, Part::Annotations, wanted).await?;
+        let patch =
+            json!({ "metadata": { "annotations": { labels::STAND_STILL: request.annotation() } } });
+        removal::apply_to_store(&self.store_api(), store, &run, PatchTarget::Annotations, patch).await?;
         Ok(true)
     }
 
     /// Withdraws the switchover request once an election has taken place. If the candidate lost,
     /// the request would trigger further attempts, and each one interrupts writes.
-    pub(super) async fn ask_once(&mut self) {
-        let (Some(asked), Some(store)) = (self.asked_in, self.store.clone()) else {
+    pub(super) async fn withdraw_switchover_after_election(&mut self) {
+        let (Some(requested_term), Some(store)) = (self.switchover_term, self.store.clone()) else {
             return;
         };
-        if store.status.as_ref().and_then(|s| s.term) <= Some(asked) {
+        if store.status.as_ref().and_then(|s| s.term) <= Some(requested_term) {
             return;
         }
         let run = self.name.clone().unwrap_or_default();
-        match removal::say(&self.stores(), &store, &run, Part::Annotations, json!({})).await {
-            Ok(()) => self.asked_in = None,
+        match removal::apply_to_store(&self.store_api(), &store, &run, PatchTarget::Annotations, json!({})).await {
+            Ok(()) => self.switchover_term = None,
             Err(error) => tracing::warn!(
-                error = context::words(&error),
+                error = context::format_error(&error),
                 "failed to withdraw the switchover request; retrying"
             ),
         }
     }
 
     /// Requests a switchover, as `kubectl domicile promote` does.
-    async fn promote(&self, store: &PrivacyDataStore, next: &str) -> anyhow::Result<bool> {
+    async fn request_switchover(&self, store: &PrivacyDataStore, candidate: &str) -> anyhow::Result<bool> {
         let run = self.name.clone().unwrap_or_default();
-        let wanted = json!({ "metadata": { "annotations": { labels::PROMOTE: next } } });
-        removal::say(&self.stores(), store, &run, Part::Annotations, wanted).await?;
+        let patch = json!({ "metadata": { "annotations": { labels::PROMOTE: candidate } } });
+        removal::apply_to_store(&self.store_api(), store, &run, PatchTarget::Annotations, patch).await?;
         Ok(true)
     }
 }

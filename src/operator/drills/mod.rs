@@ -34,44 +34,44 @@ use kube::{Api, ResourceExt};
 use tokio::task::JoinSet;
 use tracing::Instrument as _;
 
-use crate::common::context::{Context, words};
+use crate::common::context::{Context, format_error};
 use crate::common::unreadable;
-use crate::geography::References;
+use crate::geography::ReferenceCaches;
 use ending::EndedRun;
-use metrics::Shown;
-use queue::{AtWork, Queue};
+use metrics::SharedDrillCache;
+use queue::{ActiveDrills, DrillQueue};
 
 /// A watched drill that may have failed to deserialize.
-type Guarded = DeserializeGuard<FailoverDrill>;
+type GuardedDrill = DeserializeGuard<FailoverDrill>;
 
 /// The controller's shared state.
-pub struct Drills {
+pub struct DrillController {
     pub ctx: Arc<Context>,
     /// Caches of all stores and workflows.
-    pub references: Arc<References>,
+    pub references: Arc<ReferenceCaches>,
     /// Cache of all drills.
-    all: Store<Guarded>,
+    cache: Store<GuardedDrill>,
     /// A unique ID of this process. A restarted container gets a new one.
-    pub process: String,
+    pub process_id: String,
 }
 
-impl Drills {
+impl DrillController {
     /// Returns the drills that deserialized successfully.
     #[must_use]
-    pub fn readable(&self) -> Vec<Arc<FailoverDrill>> {
-        let all = self.all.state();
-        let read = |drill: &Arc<Guarded>| drill.0.as_ref().ok().cloned().map(Arc::new);
-        all.iter().filter_map(read).collect()
+    pub fn valid_drills(&self) -> Vec<Arc<FailoverDrill>> {
+        let cached = self.cache.state();
+        let parsed = |drill: &Arc<GuardedDrill>| drill.0.as_ref().ok().cloned().map(Arc::new);
+        cached.iter().filter_map(parsed).collect()
     }
 
     /// Returns the latest cached version of a drill, unless it was deleted or replaced.
     #[must_use]
-    pub fn current(&self, drill: &FailoverDrill) -> Option<Arc<Guarded>> {
+    pub fn current(&self, drill: &FailoverDrill) -> Option<Arc<GuardedDrill>> {
         let namespace = drill.namespace().unwrap_or_default();
-        let found = self
-            .all
+        let cached = self
+            .cache
             .get(&ObjectRef::new(&drill.name_any()).within(&namespace));
-        found.filter(|found| found.uid() == drill.uid())
+        cached.filter(|cached| cached.uid() == drill.uid())
     }
 
     /// Returns the store that a drill references.
@@ -85,103 +85,103 @@ impl Drills {
 
     #[must_use]
     pub fn workflows_in(&self, namespace: &str) -> Vec<Arc<RightsWorkflow>> {
-        let mut all = self.references.workflows.state();
-        all.retain(|w| w.namespace().as_deref() == Some(namespace));
-        all
+        let mut workflows = self.references.workflows.state();
+        workflows.retain(|w| w.namespace().as_deref() == Some(namespace));
+        workflows
     }
 }
 
 /// Runs the controller until the process exits. Only the leader calls this. The drill cache is
 /// published to `metrics_cache` for the metrics collector.
-pub async fn run(ctx: Arc<Context>, references: Arc<References>, shown: Shown) {
-    let (all, writer) = reflector::store();
-    shown.get_or_init(|| all.clone());
-    let api = Api::<Guarded>::all(ctx.client.clone());
+pub async fn run(ctx: Arc<Context>, references: Arc<ReferenceCaches>, metrics_cache: SharedDrillCache) {
+    let (cache, writer) = reflector::store();
+    metrics_cache.get_or_init(|| cache.clone());
+    let api = Api::<GuardedDrill>::all(ctx.client.clone());
     let events = watcher(api, watcher::Config::default().timeout(60))
         .default_backoff()
         .reflect(writer);
     pin_mut!(events);
-    let drills = Arc::new(Drills {
-        process: format!("{}/{:08x}", ctx.identity, rand::random::<u32>()),
+    let controller = Arc::new(DrillController {
+        process_id: format!("{}/{:08x}", ctx.identity, rand::random::<u32>()),
         ctx,
         references,
-        all,
+        cache,
     });
-    let mut queue = Queue::default();
-    let mut under_way: JoinSet<Option<EndedRun>> = JoinSet::new();
+    let mut queue = DrillQueue::default();
+    let mut runs: JoinSet<Option<EndedRun>> = JoinSet::new();
     let mut reports: JoinSet<()> = JoinSet::new();
-    let mut at_work = AtWork::default();
-    let mut listed = false;
-    let mut pause = Duration::ZERO;
+    let mut active = ActiveDrills::default();
+    let mut synced = false;
+    let mut poll_delay = Duration::ZERO;
     loop {
         tokio::select! {
             event = events.next() => match event {
                 Some(Ok(event)) => {
-                    listed |= matches!(event, Event::InitDone);
-                    drills.complain(event).await;
+                    synced |= matches!(event, Event::InitDone);
+                    controller.report_if_unparsable(event).await;
                 }
                 Some(Err(error)) => tracing::warn!(%error, "failed to watch FailoverDrills; retrying"),
                 None => return,
             },
-            Some(done) = under_way.join_next() => {
-                let uid = at_work.run.take();
-                match done {
+            Some(result) = runs.join_next() => {
+                let uid = active.run.take();
+                match result {
                     Ok(Some(ended)) => {
-                        let span = span(ended.drill());
+                        let span = drill_span(ended.drill());
                         let task = reports.spawn(ended.report().instrument(span));
-                        at_work.reports.extend(uid.map(|uid| (uid, task)));
+                        active.reports.extend(uid.map(|uid| (uid, task)));
                     }
                     Ok(None) => {}
                     Err(error) => tracing::error!(%error, "drill task terminated unexpectedly"),
                 }
             }
-            Some(done) = reports.join_next() => {
-                if let Err(error) = done {
+            Some(result) = reports.join_next() => {
+                if let Err(error) = result {
                     tracing::error!(%error, "drill report task terminated unexpectedly");
                 }
-                at_work.reports.retain(|_, task| !task.is_finished());
+                active.reports.retain(|_, task| !task.is_finished());
             }
-            () = tokio::time::sleep(pause), if listed => {}
+            () = tokio::time::sleep(poll_delay), if synced => {}
         }
         // Until the initial list is complete, an interrupted run could be overlooked.
-        if !listed {
+        if !synced {
             continue;
         }
-        if at_work.run.is_none()
-            && let Err(error) = drills.withdraw_orphans().await
+        if active.run.is_none()
+            && let Err(error) = controller.withdraw_orphans().await
         {
             tracing::warn!(
-                error = words(&error),
+                error = format_error(&error),
                 "failed to remove an orphaned drill run from its store"
             );
         }
-        let turn = drills.turn(&mut queue, &at_work).await;
-        pause = turn.pause;
-        if let Some(next) = turn.next {
-            let span = span(&next.drill);
-            at_work.run = next.drill.uid();
-            under_way.spawn(run::carry_out(drills.clone(), next).instrument(span));
+        let decision = controller.poll_queue(&mut queue, &active).await;
+        poll_delay = decision.poll_delay;
+        if let Some(next) = decision.next {
+            let span = drill_span(&next.drill);
+            active.run = next.drill.uid();
+            runs.spawn(run::execute_drill(controller.clone(), next).instrument(span));
         }
     }
 }
 
 /// Returns the tracing span for a drill's log messages.
-fn span(drill: &FailoverDrill) -> tracing::Span {
+fn drill_span(drill: &FailoverDrill) -> tracing::Span {
     let (namespace, name) = (drill.namespace(), drill.name_any());
     tracing::error_span!("reconcile", namespace, drill = name)
 }
 
-impl Drills {
+impl DrillController {
     /// Reports a drill that failed to deserialize. If it is being deleted, removes its finalizer,
     /// and its objects are then garbage-collected.
-    async fn complain(&self, event: Event<Guarded>) {
+    async fn report_if_unparsable(&self, event: Event<GuardedDrill>) {
         let (Event::Apply(drill) | Event::InitApply(drill)) = event else {
             return;
         };
         let Err(error) = &drill.0 else { return };
         let error = error.to_string();
         let (name, namespace) = (drill.name_any(), drill.namespace().unwrap_or_default());
-        let told = unreadable::complain::<FailoverDrill>(
+        let reported = unreadable::report_parse_error::<FailoverDrill>(
             &self.ctx,
             &namespace,
             &name,
@@ -189,8 +189,8 @@ impl Drills {
             labels::FAILOVER_DRILL_FINALIZER,
             |_| true,
         );
-        if let Err(error) = told.await {
-            tracing::warn!(drill = %name, %namespace, error = words(&error), "failed to report an unparsable FailoverDrill");
+        if let Err(error) = reported.await {
+            tracing::warn!(drill = %name, %namespace, error = format_error(&error), "failed to report an unparsable FailoverDrill");
         }
     }
 }

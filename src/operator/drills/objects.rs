@@ -19,18 +19,18 @@ use serde_json::{Value, json};
 use super::twin;
 use crate::common::object_parts::{self, container_security, pod_security, port_rule};
 use crate::common::settings::Settings;
-use crate::store::nodes::Witnesses;
+use crate::store::nodes::NodeRequirements;
 use crate::store::primary;
 
 /// The user ID of the image's processes.
-const UID: i64 = 65532;
+const RUN_AS_USER: i64 = 65532;
 /// The client normally exits much sooner. The deadline covers an operator that never comes back.
-const LONGEST_SECONDS: u32 = 3600;
+const CLIENT_DEADLINE_SECONDS: u32 = 3600;
 /// The name of the port on which the client receives commands.
-const ORDERS: &str = "orders";
+const CONTROL_PORT_NAME: &str = "orders";
 
 /// Returns the labels that select a drill's objects.
-fn labels_of(drill: &FailoverDrill) -> BTreeMap<&'static str, String> {
+fn drill_labels(drill: &FailoverDrill) -> BTreeMap<&'static str, String> {
     BTreeMap::from([
         (labels::MANAGED_BY, labels::MANAGED_BY_VALUE.to_owned()),
         (labels::FAILOVER_DRILL, drill.name_any()),
@@ -42,7 +42,7 @@ fn labels_of(drill: &FailoverDrill) -> BTreeMap<&'static str, String> {
 #[must_use]
 pub fn metadata(drill: &FailoverDrill, run: &str) -> Value {
     json!({
-        "name": run, "namespace": drill.namespace(), "labels": labels_of(drill),
+        "name": run, "namespace": drill.namespace(), "labels": drill_labels(drill),
         "ownerReferences": [{
             "apiVersion": format!("{GROUP}/{VERSION}"), "kind": "FailoverDrill",
             "name": drill.name_any(), "uid": drill.uid(), "controller": true, "blockOwnerDeletion": true,
@@ -55,15 +55,15 @@ pub fn metadata(drill: &FailoverDrill, run: &str) -> Value {
 /// These are the Regions in which the policy permits a gateway, which likewise stores no personal
 /// data. If there are none, the Regions of the primary, and then of the standbys, are used.
 #[must_use]
-pub fn regions(permissions: &Permissions, known: &[Arc<Region>]) -> Vec<String> {
+pub fn client_regions(permissions: &Permissions, all_regions: &[Arc<Region>]) -> Vec<String> {
     let permitted = |data: Data| -> Vec<String> {
-        let exists = |region: &&str| known.iter().any(|r| r.name_any() == **region);
-        let all = permissions.regions(data).filter(exists);
-        all.map(str::to_owned).collect()
+        let exists = |region: &&str| all_regions.iter().any(|r| r.name_any() == **region);
+        let existing = permissions.regions(data).filter(exists);
+        existing.map(str::to_owned).collect()
     };
-    let of = [Data::Gateway, Data::Primary, Data::Standby];
-    let mut all = of.into_iter().map(permitted);
-    all.find(|regions| !regions.is_empty()).unwrap_or_default()
+    let kinds = [Data::Gateway, Data::Primary, Data::Standby];
+    let mut existing = kinds.into_iter().map(permitted);
+    existing.find(|regions| !regions.is_empty()).unwrap_or_default()
 }
 
 /// The inputs for building the client pod.
@@ -76,7 +76,7 @@ pub struct ClientPod<'a> {
     pub hosts: &'a [String],
     /// The Regions in which the pod may run.
     pub regions: &'a [String],
-    pub known: &'a [Arc<Region>],
+    pub all_regions: &'a [Arc<Region>],
     pub settings: &'a Settings,
 }
 
@@ -86,18 +86,18 @@ impl ClientPod<'_> {
         let store = &self.store.spec;
         let mut spec = json!({
             "restartPolicy": "Never",
-            "activeDeadlineSeconds": LONGEST_SECONDS,
+            "activeDeadlineSeconds": CLIENT_DEADLINE_SECONDS,
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
             "terminationGracePeriodSeconds": 2,
-            "securityContext": pod_security(self.settings.user(UID)),
+            "securityContext": pod_security(self.settings.run_as_user(RUN_AS_USER)),
             "affinity": self.affinity(),
             "containers": [{
                 "name": "client", "image": self.settings.image, "imagePullPolicy": "IfNotPresent",
                 "command": self.command(),
                 "ports": [
                     { "name": HTTP_PORT_NAME, "containerPort": HTTP_PORT, "protocol": "TCP" },
-                    { "name": ORDERS, "containerPort": drill_progress::ORDERS_PORT, "protocol": "TCP" },
+                    { "name": CONTROL_PORT_NAME, "containerPort": drill_progress::ORDERS_PORT, "protocol": "TCP" },
                 ],
                 // Set limits, so that a ResourceQuota that requires them admits the pod.
                 "resources": {
@@ -115,7 +115,7 @@ impl ClientPod<'_> {
             spec["imagePullSecrets"] = json!(pull_secrets);
         }
         // Do not use the store's priority class: the client must not preempt other pods.
-        object_parts::schedule(&mut spec, &store.tolerations, None);
+        object_parts::set_scheduling(&mut spec, &store.tolerations, None);
         json!({
             "apiVersion": "v1", "kind": "Pod", "metadata": metadata(self.drill, self.run), "spec": spec,
         })
@@ -124,46 +124,46 @@ impl ClientPod<'_> {
     fn command(&self) -> Vec<String> {
         let rate = self.drill.spec.load.commits_per_second.to_string();
         let store = self.store.name_any();
-        let mut all = vec!["/domicile", "drill-client", "--run", self.run, "--store"];
-        all.extend([store.as_str(), "--commits-per-second", rate.as_str()]);
+        let mut args = vec!["/domicile", "drill-client", "--run", self.run, "--store"];
+        args.extend([store.as_str(), "--commits-per-second", rate.as_str()]);
         for host in self.hosts {
-            all.extend(["--host", host.as_str()]);
+            args.extend(["--host", host.as_str()]);
         }
-        let mut all: Vec<String> = all.into_iter().map(str::to_owned).collect();
-        all.extend(twin::arguments(self.drill, self.run));
-        all
+        let mut args: Vec<String> = args.into_iter().map(str::to_owned).collect();
+        args.extend(twin::client_args(self.drill, self.run));
+        args
     }
 
     /// Requires a permitted Region, and avoids the primary's zone and node, so that their failure
     /// does not affect the client.
     fn affinity(&self) -> Value {
-        let of = |region: &String| Witnesses::of(self.known, region).terms(region, &[]);
-        let terms: Vec<Value> = self.regions.iter().flat_map(of).collect();
+        let region_terms = |region: &String| NodeRequirements::for_region(self.all_regions, region).selector_terms(region, &[]);
+        let terms: Vec<Value> = self.regions.iter().flat_map(region_terms).collect();
         let mut nodes = json!({
             "requiredDuringSchedulingIgnoredDuringExecution": { "nodeSelectorTerms": terms },
         });
-        let Some(leader) = primary::of(self.store) else {
+        let Some(current_primary) = primary::current(self.store) else {
             return json!({ "nodeAffinity": nodes });
         };
         let status = self.store.status.as_ref();
         let mut entries = status.iter().flat_map(|s| &s.instances);
         let zone = entries
-            .find(|e| e.name == leader.name)
+            .find(|e| e.name == current_primary.name)
             .and_then(|e| e.zone.as_ref());
         if let Some(zone) = zone.filter(|zone| !zone.is_empty()) {
-            let elsewhere =
+            let other_zones =
                 json!({ "key": labels::NODE_ZONE, "operator": "NotIn", "values": [zone] });
             nodes["preferredDuringSchedulingIgnoredDuringExecution"] =
-                json!([{ "weight": 100, "preference": { "matchExpressions": [elsewhere] } }]);
+                json!([{ "weight": 100, "preference": { "matchExpressions": [other_zones] } }]);
         }
-        let beside = json!({
+        let same_node = json!({
             "topologyKey": labels::NODE_HOSTNAME,
-            "labelSelector": { "matchLabels": { labels::INSTANCE: leader.name } },
+            "labelSelector": { "matchLabels": { labels::INSTANCE: current_primary.name } },
         });
         json!({
             "nodeAffinity": nodes,
             "podAntiAffinity": { "preferredDuringSchedulingIgnoredDuringExecution":
-                [{ "weight": 100, "podAffinityTerm": beside }] },
+                [{ "weight": 100, "podAffinityTerm": same_node }] },
         })
     }
 }
@@ -175,7 +175,7 @@ pub fn network_policy(drill: &FailoverDrill, run: &str) -> Value {
     json!({
         "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": metadata(drill, run),
         "spec": {
-            "podSelector": { "matchLabels": labels_of(drill) },
+            "podSelector": { "matchLabels": drill_labels(drill) },
             "policyTypes": ["Ingress", "Egress"],
             "ingress": [{ "ports": [port_rule(HTTP_PORT), port_rule(drill_progress::ORDERS_PORT)] }],
             "egress": [{}],
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn the_client_is_away_from_the_primary_and_has_no_right_at_the_api_server() {
+    fn client_avoids_primary_and_has_no_service_account_token() {
         let hosts = ["consumers-1.records.svc".to_owned()];
         let regions = ["us-west".to_owned()];
         let settings = Settings {
@@ -223,7 +223,7 @@ mod tests {
             store: &store(),
             hosts: &hosts,
             regions: &regions,
-            known: &[],
+            all_regions: &[],
             settings: &settings,
         }
         .build();
@@ -243,10 +243,10 @@ mod tests {
         );
         let affinity = &spec["affinity"];
         let nodes = &affinity["nodeAffinity"];
-        let must = nodes["requiredDuringSchedulingIgnoredDuringExecution"].to_string();
-        assert!(must.contains("us-west") && !must.contains(labels::NODE_ZONE));
-        let may = &nodes["preferredDuringSchedulingIgnoredDuringExecution"][0]["preference"];
-        let zone = &may["matchExpressions"][0];
+        let required = nodes["requiredDuringSchedulingIgnoredDuringExecution"].to_string();
+        assert!(required.contains("us-west") && !required.contains(labels::NODE_ZONE));
+        let preferred = &nodes["preferredDuringSchedulingIgnoredDuringExecution"][0]["preference"];
+        let zone = &preferred["matchExpressions"][0];
         assert_eq!(
             (&zone["operator"], &zone["values"][0]),
             (&json!("NotIn"), &json!("a"))
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn it_runs_where_gateways_may_or_else_where_the_copies_may() {
+    fn client_runs_in_gateway_regions_or_else_instance_regions() {
         let region = |name: &str| -> Arc<Region> {
             Arc::new(
                 serde_json::from_value(json!({
@@ -269,21 +269,21 @@ mod tests {
                 .unwrap(),
             )
         };
-        let known = [region("east"), region("west")];
-        let of = |permits: Value| {
+        let all_regions = [region("east"), region("west")];
+        let regions_for = |permits: Value| {
             let policy = serde_json::from_value(json!({
                 "apiVersion": "domicile.dev/v1alpha1", "kind": "ResidencyPolicy", "metadata": { "name": "p" },
                 "spec": { "basis": "Contract", "permits": permits },
             }))
             .unwrap();
-            regions(
-                &Permissions::resolve(&policy, known.iter().map(AsRef::as_ref)),
-                &known,
+            client_regions(
+                &Permissions::resolve(&policy, all_regions.iter().map(AsRef::as_ref)),
+                &all_regions,
             )
         };
-        let copies = json!({ "data": "Primary", "regions": ["west"] });
+        let primaries = json!({ "data": "Primary", "regions": ["west"] });
         let gateways = json!({ "data": "Gateway", "regions": ["east", "north"] });
-        assert_eq!(of(json!([copies, gateways])), ["east"]);
-        assert_eq!(of(json!([copies])), ["west"]);
+        assert_eq!(regions_for(json!([primaries, gateways])), ["east"]);
+        assert_eq!(regions_for(json!([primaries])), ["west"]);
     }
 }

@@ -22,65 +22,65 @@ use kube::{Api, ResourceExt};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::client::LOOK;
-use super::objects::{ClientPod, metadata, network_policy, regions};
-use super::removal::{self, Part};
-use super::run::{AGAIN, MEETS_WITHIN, PATIENCE, Run};
+use super::client::POLL_INTERVAL;
+use super::objects::{ClientPod, metadata, network_policy, client_regions};
+use super::removal::{self, PatchTarget};
+use super::run::{RETRY_INTERVAL, STARTUP_TIMEOUT, RETRY_TIMEOUT, DrillRun};
 use super::status;
-use crate::common::certificates::{self, Use};
-use crate::common::context::{Context, bounded, words};
+use crate::common::certificates::{self, CertificateUsage};
+use crate::common::context::{Context, call_api, format_error};
 use crate::common::owned_objects::OwnedObjects;
-use crate::common::pods::{container_trouble, unscheduled};
-use crate::common::policy_use::Subject;
+use crate::common::pods::{container_error, unschedulable_reason};
+use crate::common::policy_use::PolicyUsage;
 
 /// A separate field manager for the finalizer, so that applying the status does not drop it.
 const FINALIZER_MANAGER: &str = "domicile-operator-finalizer";
 
-impl Run {
+impl DrillRun {
     /// Checks that the store would survive the fault, and creates the run's objects.
     pub(super) async fn prepare(&mut self) -> Result<(), RunEnd> {
-        let store = self.fresh_store().await?;
+        let store = self.fetch_store().await?;
         let drill = self.drill().clone();
         let expected = forecast(&store, &drill.spec.fault).map_err(RunEnd::NotSurvived)?;
         let ctx = self.drills.ctx.clone();
-        self.insist(|| async {
+        self.retry(|| async {
             let finalizer = labels::FAILOVER_DRILL_FINALIZER;
-            let owned = owned(&ctx, &drill);
+            let owned = owned_objects(&ctx, &drill);
             owned.add_finalizer(finalizer, FINALIZER_MANAGER).await
         })
         .await?;
 
         let run = format!("drill-{:08x}", rand::random::<u32>());
         self.name = Some(run.clone());
-        self.intend(&run, &expected).await?;
+        self.record_run_start(&run, &expected).await?;
 
-        let stores = self.stores();
-        self.insist(|| {
-            let wanted = json!({ "status": { "drills": [run] } });
-            removal::say(&stores, &store, &run, Part::Status, wanted)
+        let stores = self.store_api();
+        self.retry(|| {
+            let patch = json!({ "status": { "drills": [run] } });
+            removal::apply_to_store(&stores, &store, &run, PatchTarget::Status, patch)
         })
         .await?;
         tracing::info!(run, "preparing drill run");
-        self.insist(|| certify(&ctx, &drill, &store, &run)).await?;
-        if ctx.settings.open_network {
+        self.retry(|| issue_run_certificate(&ctx, &drill, &store, &run)).await?;
+        if ctx.settings.create_network_policies {
             let policy = network_policy(&drill, &run);
             let resource = ApiResource::erase::<NetworkPolicy>(&());
-            self.insist(|| async { owned(&ctx, &drill).create(&resource, &policy).await })
+            self.retry(|| async { owned_objects(&ctx, &drill).create(&resource, &policy).await })
                 .await?;
         }
-        self.insist(|| start_client(&ctx, &drill, &store, &run))
+        self.retry(|| create_client_pod(&ctx, &drill, &store, &run))
             .await
     }
 
     /// Records the run in the status before anything is created, so that any operator process can
     /// clean it up.
-    async fn intend(&mut self, run: &str, expected: &str) -> Result<(), RunEnd> {
-        let until = Instant::now() + PATIENCE;
+    async fn record_run_start(&mut self, run: &str, expected: &str) -> Result<(), RunEnd> {
+        let deadline = Instant::now() + RETRY_TIMEOUT;
         loop {
-            self.wanted()?;
-            let (process, due) = (self.drills.process.clone(), self.due);
-            let written = self.status.write(|s| {
-                status::begin_anew(s);
+            self.ensure_not_canceled()?;
+            let (process, due) = (self.drills.process_id.clone(), self.due_at);
+            let update = self.status.update(|s| {
+                status::reset_for_new_run(s);
                 s.phase = Some(DrillPhase::Preparing);
                 s.message =
                     Some("creating the drill database, certificate and client pod".to_owned());
@@ -89,48 +89,48 @@ impl Run {
                 s.expected = Some(expected.to_owned());
                 s.next = Some(MicroTime(due));
             });
-            match written.await {
+            match update.await {
                 Ok(()) => return Ok(()),
-                Err(error) if Instant::now() >= until => {
-                    return Err(RunEnd::NotMeasured(words(&error)));
+                Err(error) if Instant::now() >= deadline => {
+                    return Err(RunEnd::NotMeasured(format_error(&error)));
                 }
-                Err(_) => sleep(AGAIN).await,
+                Err(_) => sleep(RETRY_INTERVAL).await,
             }
         }
     }
 
     /// Returns the store API in the drill's namespace.
-    pub(super) fn stores(&self) -> Api<PrivacyDataStore> {
+    pub(super) fn store_api(&self) -> Api<PrivacyDataStore> {
         let namespace = self.drill().namespace().unwrap_or_default();
         Api::namespaced(self.drills.ctx.client.clone(), &namespace)
     }
 
     /// Reads the store from the API server, bypassing the cache. Fails if it was deleted.
-    pub(super) async fn fresh_store(&mut self) -> Result<PrivacyDataStore, RunEnd> {
-        let (stores, name) = (self.stores(), self.drill().spec.store_ref.name.clone());
+    pub(super) async fn fetch_store(&mut self) -> Result<PrivacyDataStore, RunEnd> {
+        let (stores, name) = (self.store_api(), self.drill().spec.store_ref.name.clone());
         let store = self
-            .insist(|| bounded("get the store", stores.get_opt(&name)))
+            .retry(|| call_api("get the store", stores.get_opt(&name)))
             .await?;
         store.ok_or_else(|| RunEnd::ByPerson("the store was deleted".to_owned()))
     }
 
     /// Waits until the client pod has an IP address, and returns a handle for sending it commands.
-    pub(super) async fn find_client(&mut self) -> Result<Orders, RunEnd> {
-        let until = Instant::now() + MEETS_WITHIN;
+    pub(super) async fn connect_to_client(&mut self) -> Result<Orders, RunEnd> {
+        let deadline = Instant::now() + STARTUP_TIMEOUT;
         let address = loop {
-            match self.await_client(until).await? {
+            match self.poll_client_pod(deadline).await? {
                 Some(address) => break address,
-                None => self.wanted()?,
+                None => self.ensure_not_canceled()?,
             }
         };
-        self.address = Some(address);
+        self.client_address = Some(address);
         let ctx = self.drills.ctx.clone();
         let drill = self.drill().clone();
         let run = self.name.clone().unwrap_or_default();
-        self.insist(|| async {
-            let secrets = owned(&ctx, &drill).secrets();
-            let secret = bounded("read the drill certificate", secrets.get(&run)).await?;
-            let text = |key| certificates::text(&secret, key);
+        self.retry(|| async {
+            let secrets = owned_objects(&ctx, &drill).secrets();
+            let secret = call_api("read the drill certificate", secrets.get(&run)).await?;
+            let text = |key| certificates::read_secret_text(&secret, key);
             let (ca, cert, key) = (text("ca.crt")?, text("tls.crt")?, text("tls.key")?);
             Orders::new(
                 address,
@@ -147,80 +147,80 @@ impl Run {
     /// has one.
     ///
     /// Fails if the pod has terminated or was deleted, or if `deadline` has passed.
-    pub(super) async fn await_client(&mut self, until: Instant) -> Result<Option<IpAddr>, RunEnd> {
+    pub(super) async fn poll_client_pod(&mut self, deadline: Instant) -> Result<Option<IpAddr>, RunEnd> {
         let namespace = self.drill().namespace().unwrap_or_default();
         let run = self.name.clone().unwrap_or_default();
         let pods: Api<Pod> = Api::namespaced(self.drills.ctx.client.clone(), &namespace);
-        let found = bounded("get the drill client pod", pods.get_opt(&run)).await;
-        let (address, trouble) = match found {
+        let response = call_api("get the drill client pod", pods.get_opt(&run)).await;
+        let (address, problem) = match response {
             Ok(None) => {
-                let words = format!("drill client pod {run} was deleted");
-                return Err(RunEnd::NotMeasured(words));
+                let message = format!("drill client pod {run} was deleted");
+                return Err(RunEnd::NotMeasured(message));
             }
-            Err(error) => (None, Some(words(&error))),
+            Err(error) => (None, Some(format_error(&error))),
             Ok(Some(pod)) => {
-                let trouble = trouble(&pod);
+                let problem = pod_problem(&pod);
                 let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
                 if matches!(phase, Some("Failed" | "Succeeded")) {
-                    let why = trouble.unwrap_or_else(|| "no cause was reported".to_owned());
+                    let cause = problem.unwrap_or_else(|| "no cause was reported".to_owned());
                     return Err(RunEnd::NotMeasured(format!(
-                        "the drill client pod terminated: {why}"
+                        "the drill client pod terminated: {cause}"
                     )));
                 }
                 let ip = pod.status.and_then(|s| s.pod_ip);
-                (ip.and_then(|ip| ip.parse().ok()), trouble)
+                (ip.and_then(|ip| ip.parse().ok()), problem)
             }
         };
-        let words = match &trouble {
-            Some(why) => format!("waiting for drill client pod {run}: {why}"),
+        let message = match &problem {
+            Some(cause) => format!("waiting for drill client pod {run}: {cause}"),
             None => format!("waiting for drill client pod {run}"),
         };
-        if Instant::now() >= until {
+        if Instant::now() >= deadline {
             return Err(RunEnd::NotMeasured(format!(
-                "timed out after {} s {words}",
-                MEETS_WITHIN.as_secs()
+                "timed out after {} s {message}",
+                STARTUP_TIMEOUT.as_secs()
             )));
         }
-        if address.is_none() || trouble.is_some() {
-            self.tell(DrillPhase::Preparing, words).await;
+        if address.is_none() || problem.is_some() {
+            self.report_progress(DrillPhase::Preparing, message).await;
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
         Ok(address)
     }
 }
 
 /// Returns why the client pod is not running.
-fn trouble(pod: &Pod) -> Option<String> {
+fn pod_problem(pod: &Pod) -> Option<String> {
     let status = pod.status.as_ref()?;
-    let of_container = container_trouble(status);
-    let unscheduled = unscheduled(pod).map(|why| format!("the pod cannot be scheduled: {why}"));
-    of_container
+    let container_problem = container_error(status);
+    let unscheduled = unschedulable_reason(pod).map(|cause| format!("the pod cannot be scheduled: {cause}"));
+    container_problem
         .or(unscheduled)
         .or_else(|| status.message.clone())
 }
 
-fn owned<'a>(ctx: &'a Context, drill: &'a FailoverDrill) -> OwnedObjects<'a> {
-    OwnedObjects::of(ctx, drill, "drill", labels::FAILOVER_DRILL)
+fn owned_objects<'a>(ctx: &'a Context, drill: &'a FailoverDrill) -> OwnedObjects<'a> {
+    OwnedObjects::new(ctx, drill, "drill", labels::FAILOVER_DRILL)
 }
 
 /// Issues the run's certificate. The client uses it to log in to PostgreSQL, and the client and the
 /// operator use it to authenticate each other.
-async fn certify(
+async fn issue_run_certificate(
     ctx: &Context,
     drill: &FailoverDrill,
     store: &PrivacyDataStore,
     run: &str,
 ) -> anyhow::Result<()> {
-    let owned = owned(ctx, drill);
+    let owned = owned_objects(ctx, drill);
     let name = names::ca_secret(&store.name_any());
-    let signers = bounded("read the store's CA Secret", owned.secrets().get_opt(&name)).await?;
-    let signers =
-        signers.with_context(|| format!("the store's CA Secret {name} does not exist"))?;
-    let signer = certificates::pair(&signers, certificates::keys::ACTIVE)?;
+    let ca_secret = call_api("read the store's CA Secret", owned.secrets().get_opt(&name)).await?;
+    let ca_secret =
+        ca_secret.with_context(|| format!("the store's CA Secret {name} does not exist"))?;
+    let ca = certificates::read_cert_key_pair(&ca_secret, certificates::keys::ACTIVE)?;
     let names = [run.to_owned()];
-    let pair = certificates::issue_for(Use::Both, &signer, run, &names, Timestamp::now())?;
+    let pair = certificates::issue_certificate(CertificateUsage::ServerAndClient, &ca, run, &names, Timestamp::now())?;
     let content = [
-        ("ca.crt", certificates::bundle(&signers)),
+        ("ca.crt", certificates::ca_bundle(&ca_secret)),
         ("tls.crt", pair.certificate),
         ("tls.key", pair.key),
     ];
@@ -229,22 +229,22 @@ async fn certify(
     Ok(())
 }
 
-async fn start_client(
+async fn create_client_pod(
     ctx: &Context,
     drill: &FailoverDrill,
     store: &PrivacyDataStore,
     run: &str,
 ) -> anyhow::Result<()> {
-    let owned = owned(ctx, drill);
-    let known = ctx.regions.state();
-    let regions = regions(&permissions(ctx, store).await?, &known);
+    let owned = owned_objects(ctx, drill);
+    let all_regions = ctx.regions.state();
+    let regions = client_regions(&effective_permissions(ctx, store).await?, &all_regions);
     let app = names::app_secret(&store.name_any());
-    let app = bounded(
+    let app = call_api(
         "read the store's connection Secret",
         owned.secrets().get(&app),
     )
     .await?;
-    let hosts = certificates::text(&app, "hosts")?;
+    let hosts = certificates::read_secret_text(&app, "hosts")?;
     let hosts: Vec<String> = hosts.split(',').map(without_port).collect();
     let pod = ClientPod {
         drill,
@@ -252,7 +252,7 @@ async fn start_client(
         store,
         hosts: &hosts,
         regions: &regions,
-        known: &known,
+        all_regions: &all_regions,
         settings: &ctx.settings,
     };
     let resource = ApiResource::erase::<Pod>(&());
@@ -266,23 +266,23 @@ fn without_port(host: &str) -> String {
 }
 
 /// Returns what the store's residency policy permits within the namespace's policy.
-async fn permissions(ctx: &Context, store: &PrivacyDataStore) -> anyhow::Result<Permissions> {
+async fn effective_permissions(ctx: &Context, store: &PrivacyDataStore) -> anyhow::Result<Permissions> {
     let namespace = store.namespace().unwrap_or_default();
     let api: Api<Namespace> = Api::all(ctx.client.clone());
-    let found = bounded("get the namespace", api.get(&namespace)).await?;
+    let namespace_object = call_api("get the namespace", api.get(&namespace)).await?;
     let policy = |name: &str| ctx.policies.get(&ObjectRef::new(name));
-    let ceiling = found.labels().get(labels::RESIDENCY);
-    let ceiling = ceiling.and_then(|name| policy(name));
+    let namespace_policy = namespace_object.labels().get(labels::RESIDENCY);
+    let namespace_policy = namespace_policy.and_then(|name| policy(name));
     let policy_name = &store.spec.residency_policy_ref.name;
-    let law = Subject {
+    let effective = PolicyUsage {
         policy_name,
         policy: policy(policy_name).as_deref(),
-        ceiling: ceiling.as_deref(),
+        namespace_policy: namespace_policy.as_deref(),
         namespace: &namespace,
-        namespace_labels: found.labels(),
+        namespace_labels: namespace_object.labels(),
         regions: &ctx.regions.state(),
     }
-    .law();
-    law.map(|law| law.permissions)
+    .resolve();
+    effective.map(|effective| effective.permissions)
         .map_err(|problem| anyhow::anyhow!(problem.message))
 }

@@ -19,32 +19,32 @@ use kube::{Api, ResourceExt};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-use super::Drills;
-use super::client::LOOK;
-use super::duty::{Duty, duty, patience};
+use super::DrillController;
+use super::client::POLL_INTERVAL;
+use super::duty::{DrillAction, next_action, start_window};
 use super::removal;
-use super::status::DrillStatus;
-use crate::common::context::{bounded, words};
+use super::status::DrillStatusWriter;
+use crate::common::context::{call_api, format_error};
 
 /// How long the result of the list calls is cached. They are only made when no other precondition
 /// fails.
-const SURVEY: Duration = Duration::from_secs(5);
+const ACTIVITY_CACHE_TTL: Duration = Duration::from_secs(5);
 /// The delay after a failed API call.
-const AGAIN: Duration = Duration::from_secs(5);
+const ERROR_BACKOFF: Duration = Duration::from_secs(5);
 /// The longest delay between polls, in case the system clock is adjusted.
-const LONGEST: Duration = Duration::from_secs(600);
+const MAX_POLL_DELAY: Duration = Duration::from_secs(600);
 
 /// The drills that have a task in this process, by UID.
 #[derive(Default)]
-pub struct AtWork {
+pub struct ActiveDrills {
     /// The drill that is running or being cleaned up. There is at most one in the cluster.
     pub run: Option<String>,
     /// The drills whose reports are being saved.
     pub reports: BTreeMap<String, AbortHandle>,
 }
 
-impl AtWork {
-    fn on(&self, drill: &FailoverDrill) -> bool {
+impl ActiveDrills {
+    fn contains(&self, drill: &FailoverDrill) -> bool {
         let uid = drill.uid().unwrap_or_default();
         self.run.as_ref() == Some(&uid) || self.reports.contains_key(&uid)
     }
@@ -52,39 +52,39 @@ impl AtWork {
 
 /// The queue's in-memory state. It is safe to lose.
 #[derive(Default)]
-pub struct Queue {
+pub struct DrillQueue {
     /// Since when each drill's preconditions have held, by UID.
-    good: HashMap<String, Instant>,
+    ready_since: HashMap<String, Instant>,
     /// The last result of the list calls for each drill, by UID.
-    surveys: HashMap<String, (Instant, Survey)>,
+    activity_cache: HashMap<String, (Instant, ConflictingActivity)>,
 }
 
 /// Activity that conflicts with a drill and can only be found by listing objects.
 #[derive(Clone, Debug, Default)]
-pub struct Survey {
+pub struct ConflictingActivity {
     /// The names of runs whose objects still exist.
-    left_over: Vec<String>,
-    test_restore: bool,
+    leftover_runs: Vec<String>,
+    restore_test_running: bool,
 }
 
 /// The result of polling the queue.
-pub struct Turn {
+pub struct QueueDecision {
     /// The drill to start or to clean up.
-    pub next: Option<Next>,
+    pub next: Option<SelectedDrill>,
     /// The delay until the next poll, unless an event arrives first.
-    pub pause: Duration,
+    pub poll_delay: Duration,
 }
 
 /// The drill that the queue selected.
-pub struct Next {
+pub struct SelectedDrill {
     pub drill: Arc<FailoverDrill>,
     /// If set, the drill does not run and ends with this result.
-    pub given_up: Option<RunEnd>,
+    pub forced_end: Option<RunEnd>,
 }
 
 /// Returns how long the preconditions must hold before a drill starts. The period is shorter for a
 /// switchover, which is routine maintenance.
-fn steadiness(drill: &FailoverDrill) -> Duration {
+fn stability_period(drill: &FailoverDrill) -> Duration {
     Duration::from_secs(match drill.spec.fault.kind {
         FaultKind::HandOver => 10,
         FaultKind::PodKilled | FaultKind::Frozen | FaultKind::ZoneLost | FaultKind::RegionLost => {
@@ -93,132 +93,132 @@ fn steadiness(drill: &FailoverDrill) -> Duration {
     })
 }
 
-impl Drills {
+impl DrillController {
     /// Evaluates every drill that has no active task, and selects the next one.
-    pub async fn turn(&self, queue: &mut Queue, at_work: &AtWork) -> Turn {
+    pub async fn poll_queue(&self, queue: &mut DrillQueue, active: &ActiveDrills) -> QueueDecision {
         let now = Timestamp::now();
-        let mut turn = Turn {
+        let mut decision = QueueDecision {
             next: None,
-            pause: LONGEST,
+            poll_delay: MAX_POLL_DELAY,
         };
         let mut due = Vec::new();
-        for drill in self.readable() {
-            if at_work.on(&drill) {
+        for drill in self.valid_drills() {
+            if active.contains(&drill) {
                 continue;
             }
-            let told = match duty(&drill, now) {
-                Duty::CleanUp => {
-                    turn.next.get_or_insert(Next {
+            let updated = match next_action(&drill, now) {
+                DrillAction::CleanUp => {
+                    decision.next.get_or_insert(SelectedDrill {
                         drill,
-                        given_up: None,
+                        forced_end: None,
                     });
                     continue;
                 }
-                Duty::Due(since) => {
+                DrillAction::Due(since) => {
                     due.push((since, drill));
                     continue;
                 }
-                Duty::Rest(at) => {
+                DrillAction::Idle(at) => {
                     let until = at.map(|at| now.duration_until(at));
                     let until = until.and_then(|time| Duration::try_from(time).ok());
-                    turn.pause = turn.pause.min(until.unwrap_or(LONGEST));
-                    self.rests(drill, at).await
+                    decision.poll_delay = decision.poll_delay.min(until.unwrap_or(MAX_POLL_DELAY));
+                    self.set_idle_status(drill, at).await
                 }
-                Duty::Held(why) => self.waits(drill, None, why).await,
+                DrillAction::Blocked(message) => self.set_waiting_status(drill, None, message).await,
             };
-            if let Err(error) = told {
+            if let Err(error) = updated {
                 tracing::warn!(
-                    error = words(&error),
+                    error = format_error(&error),
                     "failed to update the FailoverDrill status"
                 );
-                turn.pause = turn.pause.min(AGAIN);
+                decision.poll_delay = decision.poll_delay.min(ERROR_BACKOFF);
             }
         }
         let uids: Vec<_> = due.iter().filter_map(|(_, drill)| drill.uid()).collect();
-        queue.good.retain(|uid, _| uids.contains(uid));
-        queue.surveys.retain(|uid, _| uids.contains(uid));
+        queue.ready_since.retain(|uid, _| uids.contains(uid));
+        queue.activity_cache.retain(|uid, _| uids.contains(uid));
         if !due.is_empty() {
-            turn.pause = LOOK;
+            decision.poll_delay = POLL_INTERVAL;
         }
         due.sort_by_key(|(since, drill)| (*since, drill.namespace(), drill.name_any()));
         for (since, drill) in due {
-            let free = at_work.run.is_none() && turn.next.is_none();
-            turn.next = match self.wait(queue, since, drill, free, now).await {
-                Ok(next) => next.or(turn.next),
+            let slot_free = active.run.is_none() && decision.next.is_none();
+            decision.next = match self.evaluate_due_drill(queue, since, drill, slot_free, now).await {
+                Ok(next) => next.or(decision.next),
                 Err(error) => {
                     tracing::warn!(
-                        error = words(&error),
+                        error = format_error(&error),
                         "failed to process a due drill; retrying"
                     );
-                    turn.pause = AGAIN;
-                    turn.next
+                    decision.poll_delay = ERROR_BACKOFF;
+                    decision.next
                 }
             };
         }
-        if at_work.run.is_some() {
-            turn.next = None;
+        if active.run.is_some() {
+            decision.next = None;
         }
-        turn
+        decision
     }
 
     /// Returns the due drill if it should start or be given up now. Otherwise writes the reason for
     /// waiting to its status.
-    async fn wait(
+    async fn evaluate_due_drill(
         &self,
-        queue: &mut Queue,
+        queue: &mut DrillQueue,
         since: Timestamp,
         drill: Arc<FailoverDrill>,
-        free: bool,
+        slot_free: bool,
         now: Timestamp,
-    ) -> anyhow::Result<Option<Next>> {
+    ) -> anyhow::Result<Option<SelectedDrill>> {
         let uid = drill.uid().unwrap_or_default();
-        if self.ctx.settings.without_drills {
-            let why = "failover drills are disabled in this cluster: an administrator can enable them with the Helm chart value \
+        if self.ctx.settings.drills_disabled {
+            let message = "failover drills are disabled in this cluster: an administrator can enable them with the Helm chart value \
              drills.enabled";
-            let given_up = Some(RunEnd::NoGoodMoment(vec![why.to_owned()]));
-            return Ok(free.then_some(Next { drill, given_up }));
+            let forced_end = Some(RunEnd::NoGoodMoment(vec![message.to_owned()]));
+            return Ok(slot_free.then_some(SelectedDrill { drill, forced_end }));
         }
-        let mut missing = self.missing(queue, &drill, now).await?;
-        let steady = if missing.is_empty() {
-            let good = *queue.good.entry(uid).or_insert_with(Instant::now);
-            good.elapsed() >= steadiness(&drill)
+        let mut blockers = self.unmet_preconditions(queue, &drill, now).await?;
+        let is_stable = if blockers.is_empty() {
+            let ready_since = *queue.ready_since.entry(uid).or_insert_with(Instant::now);
+            ready_since.elapsed() >= stability_period(&drill)
         } else {
-            queue.good.remove(&uid);
+            queue.ready_since.remove(&uid);
             false
         };
-        let waited_enough = now.duration_since(since) >= patience(&drill);
-        if steady && free && !waited_enough {
-            return Ok(Some(Next {
+        let window_expired = now.duration_since(since) >= start_window(&drill);
+        if is_stable && slot_free && !window_expired {
+            return Ok(Some(SelectedDrill {
                 drill,
-                given_up: None,
+                forced_end: None,
             }));
         }
-        if steady {
-            missing.push("another failover drill is running in this cluster".to_owned());
-        } else if missing.is_empty() {
-            let seconds = steadiness(&drill).as_secs();
-            missing.push(if waited_enough {
+        if is_stable {
+            blockers.push("another failover drill is running in this cluster".to_owned());
+        } else if blockers.is_empty() {
+            let seconds = stability_period(&drill).as_secs();
+            blockers.push(if window_expired {
                 format!("the drill's preconditions did not hold for {seconds} s in a row within spec.startWithinMinutes")
             } else {
                 format!("all preconditions are met; the drill starts once they have held for {seconds} s")
             });
         }
-        if waited_enough && free {
-            let given_up = match self.store_of(&drill) {
-                Some(store) => waited_in_vain(&store, &drill.spec.fault, missing),
-                None => RunEnd::NoGoodMoment(missing),
+        if window_expired && slot_free {
+            let forced_end = match self.store_of(&drill) {
+                Some(store) => waited_in_vain(&store, &drill.spec.fault, blockers),
+                None => RunEnd::NoGoodMoment(blockers),
             };
-            let given_up = Some(given_up);
-            return Ok(Some(Next { drill, given_up }));
+            let forced_end = Some(forced_end);
+            return Ok(Some(SelectedDrill { drill, forced_end }));
         }
-        self.waits(drill, Some(since), missing.join("; ")).await?;
+        self.set_waiting_status(drill, Some(since), blockers.join("; ")).await?;
         Ok(None)
     }
 
     /// Returns the preconditions of a drill that are not met.
-    async fn missing(
+    async fn unmet_preconditions(
         &self,
-        queue: &mut Queue,
+        queue: &mut DrillQueue,
         drill: &FailoverDrill,
         now: Timestamp,
     ) -> anyhow::Result<Vec<String>> {
@@ -231,7 +231,7 @@ impl Drills {
             )]);
         };
         let workflows = self.workflows_in(&namespace);
-        let mut around = Surroundings {
+        let mut surroundings = Surroundings {
             workflows: &workflows,
             except: &drill.spec.except,
             fault: &drill.spec.fault,
@@ -239,65 +239,65 @@ impl Drills {
             left_over: &[],
             test_restore: false,
         };
-        let missing = to_begin(&store, &around, now);
-        if !missing.is_empty() {
-            return Ok(missing);
+        let blockers = to_begin(&store, &surroundings, now);
+        if !blockers.is_empty() {
+            return Ok(blockers);
         }
         let uid = drill.uid().unwrap_or_default();
-        let known = queue.surveys.get(&uid);
-        let survey = match known.filter(|(at, _)| at.elapsed() < SURVEY) {
-            Some((_, survey)) => survey.clone(),
+        let cached = queue.activity_cache.get(&uid);
+        let activity = match cached.filter(|(at, _)| at.elapsed() < ACTIVITY_CACHE_TTL) {
+            Some((_, activity)) => activity.clone(),
             None => {
-                let survey = self.survey(&namespace, name, None).await?;
-                queue.surveys.insert(uid, (Instant::now(), survey.clone()));
-                survey
+                let activity = self.list_conflicting_activity(&namespace, name, None).await?;
+                queue.activity_cache.insert(uid, (Instant::now(), activity.clone()));
+                activity
             }
         };
-        survey.add_to(&mut around);
-        Ok(to_begin(&store, &around, now))
+        activity.add_to(&mut surroundings);
+        Ok(to_begin(&store, &surroundings, now))
     }
 
     /// Lists the leftover objects of runs other than `run`, and checks whether the store has a
     /// restore test running.
-    pub async fn survey(
+    pub async fn list_conflicting_activity(
         &self,
         namespace: &str,
         store: &str,
         run: Option<&str>,
-    ) -> anyhow::Result<Survey> {
+    ) -> anyhow::Result<ConflictingActivity> {
         let client = &self.ctx.client;
-        let ours = ListParams::default().labels(labels::FAILOVER_DRILL);
+        let drill_selector = ListParams::default().labels(labels::FAILOVER_DRILL);
         let pods = Api::<Pod>::all(client.clone());
-        let pods = bounded("list drill pods", pods.list_metadata(&ours)).await?;
+        let pods = call_api("list drill pods", pods.list_metadata(&drill_selector)).await?;
         let secrets = Api::<Secret>::all(client.clone());
-        let secrets = bounded("list drill Secrets", secrets.list_metadata(&ours)).await?;
+        let secrets = call_api("list drill Secrets", secrets.list_metadata(&drill_selector)).await?;
         let pods = pods.iter().map(ResourceExt::name_any);
         let secrets = secrets.iter().map(ResourceExt::name_any);
-        let mut left_over: Vec<String> = pods.chain(secrets).collect();
-        left_over.retain(|name| Some(name.as_str()) != run);
-        left_over.sort();
-        left_over.dedup();
+        let mut leftover_runs: Vec<String> = pods.chain(secrets).collect();
+        leftover_runs.retain(|name| Some(name.as_str()) != run);
+        leftover_runs.sort();
+        leftover_runs.dedup();
         let restores = ListParams::default().labels(&format!("{}={store}", labels::DRILL_OF));
         let pods = Api::<Pod>::namespaced(client.clone(), namespace);
-        let restores = bounded("list restore test pods", pods.list_metadata(&restores)).await?;
-        Ok(Survey {
-            left_over,
-            test_restore: !restores.items.is_empty(),
+        let restores = call_api("list restore test pods", pods.list_metadata(&restores)).await?;
+        Ok(ConflictingActivity {
+            leftover_runs,
+            restore_test_running: !restores.items.is_empty(),
         })
     }
 
     /// Records the next scheduled time of a drill that is not due.
-    async fn rests(&self, drill: Arc<FailoverDrill>, at: Option<Timestamp>) -> anyhow::Result<()> {
+    async fn set_idle_status(&self, drill: Arc<FailoverDrill>, at: Option<Timestamp>) -> anyhow::Result<()> {
         let status = drill.status.as_ref();
-        let known = status.and_then(|s| s.next.as_ref()).map(|at| at.0);
+        let recorded = status.and_then(|s| s.next.as_ref()).map(|at| at.0);
         // The observed generation determines which missed runs are caught up after a later edit.
-        let looked = status.and_then(|s| s.observed_generation) == drill.metadata.generation;
-        if known == at && looked || drill.metadata.deletion_timestamp.is_some() {
+        let spec_observed = status.and_then(|s| s.observed_generation) == drill.metadata.generation;
+        if recorded == at && spec_observed || drill.metadata.deletion_timestamp.is_some() {
             return Ok(());
         }
-        let mut status = DrillStatus::of(self.ctx.clone(), drill);
+        let mut status = DrillStatusWriter::new(self.ctx.clone(), drill);
         status
-            .write(|s| {
+            .update(|s| {
                 s.next = at.map(MicroTime);
                 if s.phase == Some(DrillPhase::Waiting) {
                     // The schedule was edited while the drill was waiting.
@@ -309,20 +309,20 @@ impl Drills {
     }
 
     /// Records what a drill is waiting for.
-    async fn waits(
+    async fn set_waiting_status(
         &self,
         drill: Arc<FailoverDrill>,
         since: Option<Timestamp>,
-        why: String,
+        message: String,
     ) -> anyhow::Result<()> {
-        let mut status = DrillStatus::of(self.ctx.clone(), drill);
+        let mut status = DrillStatusWriter::new(self.ctx.clone(), drill);
         status
-            .write(|s| {
+            .update(|s| {
                 if s.phase != Some(DrillPhase::Waiting) {
-                    super::status::begin_anew(s);
+                    super::status::reset_for_new_run(s);
                     s.phase = Some(DrillPhase::Waiting);
                 }
-                s.message = Some(why);
+                s.message = Some(message);
                 s.next = since.map(MicroTime);
             })
             .await
@@ -331,32 +331,32 @@ impl Drills {
     /// Removes from stores the requests of runs that no drill references. This happens if a user
     /// removes a drill's finalizer.
     pub async fn withdraw_orphans(&self) -> anyhow::Result<()> {
-        let drills = self.readable();
+        let drills = self.valid_drills();
         for store in self.references.stores.state() {
             let runs = store.status.iter().flat_map(|s| &s.drills);
             let orphans = runs.filter(|run| {
-                let known = |d: &Arc<FailoverDrill>| {
+                let owns_run = |d: &Arc<FailoverDrill>| {
                     d.namespace() == store.namespace()
                         && d.status
                             .as_ref()
                             .is_some_and(|s| s.run.as_ref() == Some(*run))
                 };
-                !drills.iter().any(known)
+                !drills.iter().any(owns_run)
             });
             for run in orphans {
                 let namespace = store.namespace().unwrap_or_default();
                 let stores = Api::namespaced(self.ctx.client.clone(), &namespace);
-                removal::withdraw(&stores, &store, run).await?;
+                removal::withdraw_requests(&stores, &store, run).await?;
             }
         }
         Ok(())
     }
 }
 
-impl Survey {
+impl ConflictingActivity {
     /// Adds this activity to the inputs of the precondition check.
-    pub fn add_to<'a>(&'a self, around: &mut Surroundings<'a>) {
-        around.left_over = &self.left_over;
-        around.test_restore = self.test_restore;
+    pub fn add_to<'a>(&'a self, surroundings: &mut Surroundings<'a>) {
+        surroundings.left_over = &self.leftover_runs;
+        surroundings.test_restore = self.restore_test_running;
     }
 }

@@ -15,103 +15,103 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::twin;
-use crate::common::context::{Context, bounded};
+use crate::common::context::{Context, call_api};
 use crate::common::owned_objects::{OwnedObjects, is_not_found};
 use crate::store::primary;
 
 /// How long a pod may take to terminate before it is force-deleted. A pod on a lost node never
 /// terminates, and a drill client that receives no commands is already idle.
-const ENDS_WITHIN: Duration = Duration::from_secs(10);
+const POD_TERMINATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for a drill database that was never reported. A primary that has just seen the
 /// run may be about to create the database, but after this time it has also seen the withdrawal.
-const SETTLED: Duration = Duration::from_secs(3);
+const SETTLE_DELAY: Duration = Duration::from_secs(3);
 
 /// The cleanup progress of one run.
-pub struct Removal {
-    began: Instant,
+pub struct RunCleanup {
+    started_at: Instant,
     /// Whether the primary has reported the drill database. If so, its absence from later reports
     /// means that it was dropped.
-    named: bool,
+    database_reported: bool,
     /// Since when no resources have remained.
-    clear: Option<Instant>,
+    clean_since: Option<Instant>,
     /// Describes the database that the primary had not yet dropped when cleanup last waited for it.
-    pub undropped: Option<String>,
+    pub pending_database: Option<String>,
 }
 
-impl Default for Removal {
+impl Default for RunCleanup {
     fn default() -> Self {
         Self {
-            began: Instant::now(),
-            named: false,
-            clear: None,
-            undropped: None,
+            started_at: Instant::now(),
+            database_reported: false,
+            clean_since: None,
+            pending_database: None,
         }
     }
 }
 
-impl Removal {
+impl RunCleanup {
     /// Deletes what can be deleted now and describes the resources that remain. An empty result
     /// means that cleanup is complete.
     ///
     /// `wait_for_database` selects whether the drill database counts as a remaining resource.
     /// Deleting a drill does not wait for a broken store, because the next primary drops the
     /// database anyway.
-    pub async fn step(
+    pub async fn advance(
         &mut self,
         ctx: &Context,
         drill: &FailoverDrill,
         run: Option<&str>,
-        waits: bool,
+        wait_for_database: bool,
     ) -> anyhow::Result<Vec<String>> {
-        let owned = OwnedObjects::of(ctx, drill, "drill", labels::FAILOVER_DRILL);
+        let owned = OwnedObjects::new(ctx, drill, "drill", labels::FAILOVER_DRILL);
         let stores: Api<PrivacyDataStore> = Api::namespaced(ctx.client.clone(), owned.namespace());
         let store = stores.get_opt(&drill.spec.store_ref.name);
-        let store = bounded("get the store", store).await?;
+        let store = call_api("get the store", store).await?;
         // There is no need to wait for a store that is being deleted: its volumes are deleted or no
         // longer served.
-        let goes = |s: &PrivacyDataStore| s.metadata.deletion_timestamp.is_some();
-        let waits = waits && store.as_ref().is_some_and(|s| !goes(s));
-        let mut left = Vec::new();
+        let is_terminating = |s: &PrivacyDataStore| s.metadata.deletion_timestamp.is_some();
+        let wait_for_database = wait_for_database && store.as_ref().is_some_and(|s| !is_terminating(s));
+        let mut remaining = Vec::new();
         if let (Some(store), Some(run)) = (&store, run) {
-            let database = database(store, run);
-            self.named |= database == Database::There;
-            withdraw(&stores, store, run).await?;
-            if waits {
-                self.undropped = database.words(store, run);
-                left.extend(self.undropped.clone());
+            let state = database_state(store, run);
+            self.database_reported |= state == DatabaseState::Present;
+            withdraw_requests(&stores, store, run).await?;
+            if wait_for_database {
+                self.pending_database = state.pending_message(store, run);
+                remaining.extend(self.pending_database.clone());
             }
         }
-        left.extend(self.objects(&owned).await?);
+        remaining.extend(self.delete_objects(&owned).await?);
         if let Some(run) = run {
-            left.extend(twin::remains(&owned, run).await?);
+            remaining.extend(twin::reap_remaining_objects(&owned, run).await?);
         }
-        if !left.is_empty() {
-            self.clear = None;
-            return Ok(left);
+        if !remaining.is_empty() {
+            self.clean_since = None;
+            return Ok(remaining);
         }
-        let clear = *self.clear.get_or_insert_with(Instant::now);
-        let settled = self.named || !waits || run.is_none();
-        if !settled && clear.elapsed() < SETTLED {
-            left.push(format!(
+        let clean_since = *self.clean_since.get_or_insert_with(Instant::now);
+        let settled = self.database_reported || !wait_for_database || run.is_none();
+        if !settled && clean_since.elapsed() < SETTLE_DELAY {
+            remaining.push(format!(
                 "confirmation that store {} has not created the drill database",
                 drill.spec.store_ref.name
             ));
         }
-        Ok(left)
+        Ok(remaining)
     }
 
     /// Deletes the pods, Secrets, NetworkPolicies and shadow workflows of all runs of the drill,
     /// and returns those that still existed.
-    async fn objects(&self, owned: &OwnedObjects<'_>) -> anyhow::Result<Vec<String>> {
-        let ours = format!(
+    async fn delete_objects(&self, owned: &OwnedObjects<'_>) -> anyhow::Result<Vec<String>> {
+        let selector = format!(
             "{}={},{}={}",
             labels::MANAGED_BY,
             labels::MANAGED_BY_VALUE,
             labels::FAILOVER_DRILL,
             owned.name()
         );
-        let ours = ListParams::default().labels(&ours);
-        let mut left = Vec::new();
+        let selector = ListParams::default().labels(&selector);
+        let mut remaining = Vec::new();
         for resource in [
             ApiResource::erase::<Pod>(&()),
             ApiResource::erase::<Secret>(&()),
@@ -119,36 +119,36 @@ impl Removal {
             ApiResource::erase::<RightsWorkflow>(&()),
         ] {
             let api = owned.api(&resource);
-            let found =
-                bounded("list the resources of the drill", api.list_metadata(&ours)).await?;
-            for object in found {
+            let objects =
+                call_api("list the resources of the drill", api.list_metadata(&selector)).await?;
+            for object in objects {
                 let (name, uid) = (object.name_any(), object.uid().unwrap_or_default());
                 if object.metadata.deletion_timestamp.is_none() {
                     owned.delete(&resource, &name, &uid).await?;
-                } else if resource.kind == "Pod" && self.began.elapsed() >= ENDS_WITHIN {
+                } else if resource.kind == "Pod" && self.started_at.elapsed() >= POD_TERMINATION_TIMEOUT {
                     owned.kill(&name, &uid).await?;
                 }
-                left.push(format!("{} {name}", resource.kind));
+                remaining.push(format!("{} {name}", resource.kind));
             }
         }
-        Ok(left)
+        Ok(remaining)
     }
 }
 
 /// The state of a run's database, as reported by the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Database {
-    There,
-    Gone,
+enum DatabaseState {
+    Present,
+    Absent,
     /// The store has no ready primary.
     Unknown,
 }
 
-impl Database {
-    fn words(self, store: &PrivacyDataStore, run: &str) -> Option<String> {
+impl DatabaseState {
+    fn pending_message(self, store: &PrivacyDataStore, run: &str) -> Option<String> {
         match self {
-            Self::Gone => None,
-            Self::There => Some(format!("database {run} (not yet dropped by the primary)")),
+            Self::Absent => None,
+            Self::Present => Some(format!("database {run} (not yet dropped by the primary)")),
             Self::Unknown => Some(format!(
                 "database {run} (store {} has no ready primary to drop it)",
                 store.name_any()
@@ -157,43 +157,43 @@ impl Database {
     }
 }
 
-fn database(store: &PrivacyDataStore, run: &str) -> Database {
+fn database_state(store: &PrivacyDataStore, run: &str) -> DatabaseState {
     let status = store.status.as_ref();
-    let leader = primary::of(store);
+    let leader = primary::current(store);
     let mut entries = status.iter().flat_map(|s| &s.instances);
     let entry = entries.find(|e| leader.is_some_and(|l| l.name == e.name));
     match entry.filter(|e| e.ready == Some(true)) {
-        None => Database::Unknown,
-        Some(entry) if entry.drills.iter().any(|d| d == run) => Database::There,
-        Some(_) => Database::Gone,
+        None => DatabaseState::Unknown,
+        Some(entry) if entry.drills.iter().any(|d| d == run) => DatabaseState::Present,
+        Some(_) => DatabaseState::Absent,
     }
 }
 
 /// Withdraws the fields that the run's field manager owns on the store: the request for a drill
 /// database and the switchover request. Succeeds if the store no longer exists.
-pub async fn withdraw(
+pub async fn withdraw_requests(
     stores: &Api<PrivacyDataStore>,
     store: &PrivacyDataStore,
     run: &str,
 ) -> anyhow::Result<()> {
     let manager = field_manager(run);
     let fields = store.metadata.managed_fields.iter().flatten();
-    let mine = fields.filter(|f| f.manager.as_deref() == Some(manager.as_str()));
-    for entry in mine {
-        let part = if entry.subresource.as_deref() == Some("status") {
-            Part::Status
+    let owned_fields = fields.filter(|f| f.manager.as_deref() == Some(manager.as_str()));
+    for entry in owned_fields {
+        let target = if entry.subresource.as_deref() == Some("status") {
+            PatchTarget::Status
         } else {
-            Part::Annotations
+            PatchTarget::Annotations
         };
         // Omit the status entirely: the field manager would still own an empty `status`.
-        say(stores, store, run, part, json!({})).await?;
+        apply_to_store(stores, store, run, target, json!({})).await?;
     }
     Ok(())
 }
 
 /// The part of a store that a drill run patches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part {
+pub enum PatchTarget {
     Status,
     Annotations,
 }
@@ -202,11 +202,11 @@ pub enum Part {
 /// applied before.
 ///
 /// Fails if another field manager owns a conflicting value. Succeeds if the store no longer exists.
-pub async fn say(
+pub async fn apply_to_store(
     stores: &Api<PrivacyDataStore>,
     store: &PrivacyDataStore,
     run: &str,
-    part: Part,
+    target: PatchTarget,
     mut content: Value,
 ) -> anyhow::Result<()> {
     content["apiVersion"] = json!(format!("{GROUP}/{VERSION}"));
@@ -215,17 +215,17 @@ pub async fn say(
     content["metadata"]["uid"] = json!(store.uid());
     let (name, params) = (store.name_any(), PatchParams::apply(&field_manager(run)));
     let patch = Patch::Apply(content);
-    let done = match part {
-        Part::Status => {
-            let said = stores.patch_status(&name, &params, &patch);
-            bounded("update the store status", said).await
+    let result = match target {
+        PatchTarget::Status => {
+            let request = stores.patch_status(&name, &params, &patch);
+            call_api("update the store status", request).await
         }
-        Part::Annotations => {
-            let said = stores.patch(&name, &params, &patch);
-            bounded("annotate the store", said).await
+        PatchTarget::Annotations => {
+            let request = stores.patch(&name, &params, &patch);
+            call_api("annotate the store", request).await
         }
     };
-    match done {
+    match result {
         Err(error) if is_not_found(&error) => Ok(()),
         Err(error) => Err(error),
         Ok(_) => Ok(()),

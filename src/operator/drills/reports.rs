@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use kube::{Api, ResourceExt as _};
 
 use crate::common::context::Context;
-use crate::common::envelopes::{EnvelopesMap, KeptEnvelopes, NotOurs, entry_key, outrun};
+use crate::common::envelopes::{EnvelopeConfigMap, StoredEnvelopes, ForeignConfigMapError, entry_key, is_concurrent_write};
 use crate::common::keyring::{self, Keyring};
 use crate::common::owned_objects;
 use domicile_api::drill_record::DrillRecord;
@@ -25,10 +25,10 @@ use domicile_rules::residency::attestation::seal::Envelope;
 ///
 /// Errors are worded for the drill's status, and [`is_refused`] identifies those that need user
 /// action. In a terminating namespace the record is discarded without an error.
-pub async fn keep(ctx: &Context, drill: &FailoverDrill, record: DrillRecord) -> anyhow::Result<()> {
-    match Reports::of(ctx, drill).keep(ctx, &record).await {
-        Err(error) if is_namespace_ending(&error) => Ok(()),
-        done => done.context("failed to save the drill report"),
+pub async fn save_report(ctx: &Context, drill: &FailoverDrill, record: DrillRecord) -> anyhow::Result<()> {
+    match ReportChain::new(ctx, drill).save(ctx, &record).await {
+        Err(error) if is_namespace_terminating(&error) => Ok(()),
+        result => result.context("failed to save the drill report"),
     }
 }
 
@@ -36,45 +36,45 @@ pub async fn keep(ctx: &Context, drill: &FailoverDrill, record: DrillRecord) -> 
 /// name, or a quota or policy forbids creating it.
 #[must_use]
 pub fn is_refused(error: &anyhow::Error) -> bool {
-    error.is::<NotOurs>() || owned_objects::is_refused(error)
+    error.is::<ForeignConfigMapError>() || owned_objects::is_admission_denied(error)
 }
 
 /// The report chain of one drill.
-struct Reports {
-    map: EnvelopesMap,
-    most: usize,
+struct ReportChain {
+    config_map: EnvelopeConfigMap,
+    max_reports: usize,
 }
 
-impl Reports {
-    fn of(ctx: &Context, drill: &FailoverDrill) -> Self {
+impl ReportChain {
+    fn new(ctx: &Context, drill: &FailoverDrill) -> Self {
         let name = drill.name_any();
         Self {
-            map: EnvelopesMap {
+            config_map: EnvelopeConfigMap {
                 api: Api::namespaced(
                     ctx.client.clone(),
                     drill.namespace().as_deref().unwrap_or_default(),
                 ),
                 name: names::drills::reports(&name),
-                of: (labels::DRILL_REPORTS_OF, name),
+                owner_label: (labels::DRILL_REPORTS_OF, name),
             },
-            most: usize::try_from(drill.spec.keep_reports).unwrap_or(1).max(1),
+            max_reports: usize::try_from(drill.spec.keep_reports).unwrap_or(1).max(1),
         }
     }
 
-    async fn keep(&self, ctx: &Context, record: &DrillRecord) -> anyhow::Result<()> {
-        let keyring = keyring::read(&ctx.client, &ctx.namespace).await?;
+    async fn save(&self, ctx: &Context, record: &DrillRecord) -> anyhow::Result<()> {
+        let keyring = keyring::load_or_create(&ctx.client, &ctx.namespace).await?;
         match self.append(&keyring, record.clone()).await {
-            Err(error) if outrun(&error) => self.append(&keyring, record.clone()).await,
-            done => done,
+            Err(error) if is_concurrent_write(&error) => self.append(&keyring, record.clone()).await,
+            result => result,
         }
     }
 
     async fn append(&self, keyring: &Keyring, mut record: DrillRecord) -> anyhow::Result<()> {
-        let found = self.map.read("drill").await?;
-        let nothing = KeptEnvelopes::default();
-        let kept = found.as_ref().unwrap_or(&nothing);
-        let last = Last::of(kept);
-        if last.says_the_same(&record) {
+        let existing = self.config_map.read("drill").await?;
+        let empty = StoredEnvelopes::default();
+        let stored = existing.as_ref().unwrap_or(&empty);
+        let last = LatestReport::from_stored(stored);
+        if last.is_duplicate_of(&record) {
             return Ok(());
         }
         record.number = last.number.saturating_add(1);
@@ -83,15 +83,15 @@ impl Reports {
         let envelope = signer.sign_as(PAYLOAD_TYPE, &record)?;
         let hash = envelope.payload_digest(PAYLOAD_TYPE)?;
         let entry = (entry_key(record.number), serde_json::to_string(&envelope)?);
-        let sizes: Vec<usize> = kept
+        let sizes: Vec<usize> = stored
             .entries
             .iter()
             .map(|(k, t)| k.len() + t.len())
             .collect();
-        let adding = kept.adding(&entry.0, &entry.1, &signer.public());
-        let gone = too_many(&sizes, adding, self.most);
-        let data = kept.changes(gone, entry, &signer.public());
-        self.map.write(found.as_ref(), data).await?;
+        let added_bytes = stored.bytes_needed(&entry.0, &entry.1, &signer.public());
+        let prune_count = entries_to_prune(&sizes, added_bytes, self.max_reports);
+        let data = stored.append_patch(prune_count, entry, &signer.public());
+        self.config_map.write(existing.as_ref(), data).await?;
         // The log holds a second copy of the hash, which lets an auditor detect a truncated chain.
         // The manual tells auditors to search their logs for this message, so it must not change.
         tracing::info!(
@@ -104,15 +104,15 @@ impl Reports {
 
 /// Returns how many of the oldest entries to remove so that a new entry of `added_bytes` fits the
 /// size budget and at most `max_reports` remain.
-fn too_many(sizes: &[usize], adding: usize, most: usize) -> usize {
+fn entries_to_prune(sizes: &[usize], added_bytes: usize, max_reports: usize) -> usize {
     let sizes: Vec<(usize, bool)> = sizes.iter().map(|size| (*size, true)).collect();
-    let beyond = (sizes.len() + 1).saturating_sub(most);
-    surplus(&sizes, adding, BUDGET).max(beyond)
+    let over_limit = (sizes.len() + 1).saturating_sub(max_reports);
+    surplus(&sizes, added_bytes, BUDGET).max(over_limit)
 }
 
 /// The newest stored report.
 #[derive(Default)]
-struct Last {
+struct LatestReport {
     /// The sequence number, or 0 if there is no report.
     number: u64,
     /// The payload digest. `None` also if the report is unreadable, which leaves a visible gap in
@@ -121,11 +121,11 @@ struct Last {
     record: Option<DrillRecord>,
 }
 
-impl Last {
-    fn of(kept: &KeptEnvelopes) -> Self {
+impl LatestReport {
+    fn from_stored(stored: &StoredEnvelopes) -> Self {
         let number = |key: &String| key.strip_suffix(".json")?.parse::<u64>().ok();
         let numbered = |(key, text)| Some((number(key)?, text));
-        let Some((number, text)) = kept.entries.iter().rev().find_map(numbered) else {
+        let Some((number, text)) = stored.entries.iter().rev().find_map(numbered) else {
             return Self::default();
         };
         let envelope: Option<Envelope> = serde_json::from_str(text).ok();
@@ -138,14 +138,14 @@ impl Last {
         }
     }
 
-    fn says_the_same(&self, record: &DrillRecord) -> bool {
+    fn is_duplicate_of(&self, record: &DrillRecord) -> bool {
         self.record.as_ref().is_some_and(|last| {
             last.run == record.run && last.due_at == record.due_at && last.verdict == record.verdict
         })
     }
 }
 
-fn is_namespace_ending(error: &anyhow::Error) -> bool {
+fn is_namespace_terminating(error: &anyhow::Error) -> bool {
     let Some(kube::Error::Api(status)) = error.downcast_ref::<kube::Error>() else {
         return false;
     };
@@ -160,13 +160,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_go_first_by_number_and_by_size() {
-        assert_eq!(too_many(&[], 10, 1), 0);
-        assert_eq!(too_many(&[10, 10], 10, 3), 0);
-        assert_eq!(too_many(&[10, 10, 10], 10, 3), 1);
-        assert_eq!(too_many(&[10; 24], 10, 2), 23);
+    fn prunes_oldest_reports_by_count_and_size() {
+        assert_eq!(entries_to_prune(&[], 10, 1), 0);
+        assert_eq!(entries_to_prune(&[10, 10], 10, 3), 0);
+        assert_eq!(entries_to_prune(&[10, 10, 10], 10, 3), 1);
+        assert_eq!(entries_to_prune(&[10; 24], 10, 2), 23);
         let third = BUDGET / 3;
-        assert_eq!(too_many(&[third, third, third], third, 24), 1);
-        assert_eq!(too_many(&[third, third], BUDGET, 24), 2);
+        assert_eq!(entries_to_prune(&[third, third, third], third, 24), 1);
+        assert_eq!(entries_to_prune(&[third, third], BUDGET, 24), 2);
     }
 }

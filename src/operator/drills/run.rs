@@ -19,118 +19,118 @@ use kube::{Api, ResourceExt};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::client::{Heard, LOOK, keep_going};
-use super::duty::{Duty, duty};
+use super::client::{ClientReport, POLL_INTERVAL, send_heartbeats};
+use super::duty::{DrillAction, next_action};
 use super::ending::EndedRun;
-use super::queue::Next;
-use super::status::DrillStatus;
-use super::{Drills, ending};
-use crate::common::context::{bounded, words};
-use crate::common::owned_objects::{Taken, is_forbidden, is_refused};
+use super::queue::SelectedDrill;
+use super::status::DrillStatusWriter;
+use super::{DrillController, ending};
+use crate::common::context::{call_api, format_error};
+use crate::common::owned_objects::{NameConflictError, is_forbidden, is_admission_denied};
 
 /// How long a failing API request or a blocked step is retried.
-pub const PATIENCE: Duration = Duration::from_secs(60);
-pub const AGAIN: Duration = Duration::from_secs(1);
+pub const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+pub const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the drill client or the shadow workflow may take to start. An image pull or a new node
 /// may be needed.
-pub const MEETS_WITHIN: Duration = Duration::from_secs(300);
+pub const STARTUP_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long the client may take to check for lost commits. It searches for a primary for up to two
 /// minutes.
-const COMPARES_WITHIN: Duration = Duration::from_secs(240);
+const COMMIT_CHECK_TIMEOUT: Duration = Duration::from_secs(240);
 /// A client that has not responded for this long is considered lost. It may have been partitioned
 /// along with the primary.
-const SILENT: Duration = Duration::from_secs(30);
+const CLIENT_RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The state of one drill run.
-pub struct Run {
+pub struct DrillRun {
     /// State shared by all drills.
-    pub drills: Arc<Drills>,
+    pub drills: Arc<DrillController>,
     /// The drill and its status.
-    pub status: DrillStatus,
+    pub status: DrillStatusWriter,
     /// When the run became due.
-    pub due: Timestamp,
+    pub due_at: Timestamp,
     /// The name of the run. Set once it starts creating resources.
     pub name: Option<String>,
     /// The most recently observed version of the store.
     pub store: Option<Arc<PrivacyDataStore>>,
     /// The primary into which the fault was injected, and the time of injection.
-    pub broken: Option<(String, MicroTime)>,
+    pub injected_fault: Option<(String, MicroTime)>,
     /// The latest progress report of the drill client.
-    pub client: Option<Progress>,
-    pub address: Option<IpAddr>,
+    pub client_progress: Option<Progress>,
+    pub client_address: Option<IpAddr>,
     /// Since when fault injection has been blocked although the load is steady.
-    pub steady: Option<Instant>,
+    pub blocked_since: Option<Instant>,
     /// The term in which a switchover was requested, while the request is outstanding.
-    pub asked_in: Option<i64>,
+    pub switchover_term: Option<i64>,
 }
 
 /// Re-reads the drill from the API server and performs the work that is due. Returns the finished
 /// run, if any, which the caller must still report.
-pub async fn carry_out(drills: Arc<Drills>, next: Next) -> Option<EndedRun> {
-    let Next { drill, given_up } = next;
+pub async fn execute_drill(drills: Arc<DrillController>, next: SelectedDrill) -> Option<EndedRun> {
+    let SelectedDrill { drill, forced_end } = next;
     let namespace = drill.namespace().unwrap_or_default();
     let api: Api<FailoverDrill> = Api::namespaced(drills.ctx.client.clone(), &namespace);
-    let found = bounded("get the FailoverDrill", api.get_opt(&drill.name_any())).await;
-    let drill = match found {
-        Ok(Some(found)) if found.uid() == drill.uid() => Arc::new(found),
+    let latest = call_api("get the FailoverDrill", api.get_opt(&drill.name_any())).await;
+    let drill = match latest {
+        Ok(Some(latest)) if latest.uid() == drill.uid() => Arc::new(latest),
         Ok(_) => {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
             return None;
         }
         Err(error) => {
             tracing::warn!(
-                error = words(&error),
+                error = format_error(&error),
                 "failed to read the FailoverDrill; retrying"
             );
-            sleep(AGAIN).await;
+            sleep(RETRY_INTERVAL).await;
             return None;
         }
     };
-    let duty = duty(&drill, Timestamp::now());
-    let mut run = Run {
+    let duty = next_action(&drill, Timestamp::now());
+    let mut run = DrillRun {
         store: drills.store_of(&drill),
-        status: DrillStatus::of(drills.ctx.clone(), drill.clone()),
+        status: DrillStatusWriter::new(drills.ctx.clone(), drill.clone()),
         drills,
-        due: Timestamp::now(),
+        due_at: Timestamp::now(),
         name: None,
-        broken: None,
-        client: None,
-        address: None,
-        steady: None,
-        asked_in: None,
+        injected_fault: None,
+        client_progress: None,
+        client_address: None,
+        blocked_since: None,
+        switchover_term: None,
     };
     let end = match duty {
-        Duty::Due(since) => {
-            run.due = since;
-            match given_up {
+        DrillAction::Due(since) => {
+            run.due_at = since;
+            match forced_end {
                 Some(end) => end,
-                None => Box::pin(run.go()).await.err().unwrap_or(RunEnd::Whole),
+                None => Box::pin(run.execute()).await.err().unwrap_or(RunEnd::Whole),
             }
         }
-        Duty::CleanUp => {
-            let known = run.status.written();
-            if known.phase == Some(DrillPhase::Ended) {
-                ending::release(&run).await;
+        DrillAction::CleanUp => {
+            let status = run.status.last_written();
+            if status.phase == Some(DrillPhase::Ended) {
+                ending::remove_finalizer(&run).await;
                 return None;
             }
-            run.due = known.next.as_ref().map_or(run.due, |at| at.0);
-            run.name.clone_from(&known.run);
-            run.broken = known.broken.clone().zip(known.broken_at.clone());
-            given_over(&drill, known)
+            run.due_at = status.next.as_ref().map_or(run.due_at, |at| at.0);
+            run.name.clone_from(&status.run);
+            run.injected_fault = status.broken.clone().zip(status.broken_at.clone());
+            interrupted_run_end(&drill, status)
         }
         // The cache was stale.
-        Duty::Rest(_) | Duty::Held(_) => {
-            sleep(LOOK).await;
+        DrillAction::Idle(_) | DrillAction::Blocked(_) => {
+            sleep(POLL_INTERVAL).await;
             return None;
         }
     };
-    Some(ending::end(run, end).await)
+    Some(ending::finish_run(run, end).await)
 }
 
 /// Returns the end reason for a run that this process did not start.
-fn given_over(drill: &FailoverDrill, status: &FailoverDrillStatus) -> RunEnd {
+fn interrupted_run_end(drill: &FailoverDrill, status: &FailoverDrillStatus) -> RunEnd {
     if drill.metadata.deletion_timestamp.is_some() {
-        return RunEnd::ByPerson(DELETED.to_owned());
+        return RunEnd::ByPerson(DRILL_DELETED_MESSAGE.to_owned());
     }
     let phase = status.phase.map_or_else(String::new, |p| format!("{p:?}"));
     RunEnd::NotMeasured(format!(
@@ -138,63 +138,63 @@ fn given_over(drill: &FailoverDrill, status: &FailoverDrillStatus) -> RunEnd {
     ))
 }
 
-const DELETED: &str = "the FailoverDrill was deleted";
+const DRILL_DELETED_MESSAGE: &str = "the FailoverDrill was deleted";
 
-impl Run {
+impl DrillRun {
     #[must_use]
     pub fn drill(&self) -> &Arc<FailoverDrill> {
         &self.status.drill
     }
 
     /// Executes all steps of the run. The error is the reason for an early end.
-    async fn go(&mut self) -> Result<(), RunEnd> {
-        let original = self.original().await?;
+    async fn execute(&mut self) -> Result<(), RunEnd> {
+        let original = self.get_original_workflow().await?;
         self.prepare().await?;
         if let Some(original) = original {
-            self.make_twin(&original).await?;
+            self.create_shadow_workflow(&original).await?;
         }
-        let orders = self.find_client().await?;
-        let (says, hears) = watch::channel(None);
-        let went = tokio::select! {
-            went = self.under_load(&hears) => went,
-            () = keep_going(&orders, &says) => Ok(()),
+        let client = self.connect_to_client().await?;
+        let (progress_tx, progress_rx) = watch::channel(None);
+        let load_result = tokio::select! {
+            load_result = self.run_under_load(&progress_rx) => load_result,
+            () = send_heartbeats(&client, &progress_tx) => Ok(()),
         };
         // Check for lost commits even if the load phase failed, because data loss is the most
         // important result.
-        let by_person = matches!(went, Err(RunEnd::ByPerson(_)));
-        if self.broken.is_none() || by_person {
-            return went;
+        let canceled = matches!(load_result, Err(RunEnd::ByPerson(_)));
+        if self.injected_fault.is_none() || canceled {
+            return load_result;
         }
-        let compared = self.compare(&orders).await;
-        went.and(compared)
+        let check_result = self.check_commits(&client).await;
+        load_result.and(check_result)
     }
 
     /// Refreshes the cached store, and fails if a user has canceled the run by deleting or
     /// suspending the drill, making it unparsable, or deleting the store.
-    pub fn wanted(&mut self) -> Result<(), RunEnd> {
-        let by_person = |words: &str| Err(RunEnd::ByPerson(words.to_owned()));
+    pub fn ensure_not_canceled(&mut self) -> Result<(), RunEnd> {
+        let canceled = |message: &str| Err(RunEnd::ByPerson(message.to_owned()));
         let Some(current) = self.drills.current(self.drill()) else {
-            return by_person(DELETED);
+            return canceled(DRILL_DELETED_MESSAGE);
         };
         let Ok(drill) = &current.0 else {
-            return by_person("the FailoverDrill can no longer be parsed");
+            return canceled("the FailoverDrill can no longer be parsed");
         };
         if drill.metadata.deletion_timestamp.is_some() {
-            return by_person(DELETED);
+            return canceled(DRILL_DELETED_MESSAGE);
         }
         if drill.spec.suspend {
-            return by_person("the FailoverDrill was suspended");
+            return canceled("the FailoverDrill was suspended");
         }
         let store = self.drills.store_of(drill);
-        let same = |s: &Arc<PrivacyDataStore>| {
+        let is_same_store = |s: &Arc<PrivacyDataStore>| {
             s.metadata.deletion_timestamp.is_none()
                 && self
                     .store
                     .as_ref()
-                    .is_none_or(|known| known.uid() == s.uid())
+                    .is_none_or(|previous| previous.uid() == s.uid())
         };
-        match store.filter(same) {
-            None => by_person("the store was deleted"),
+        match store.filter(is_same_store) {
+            None => canceled("the store was deleted"),
             Some(store) => {
                 self.store = Some(store);
                 Ok(())
@@ -205,45 +205,45 @@ impl Run {
     /// Retries an API operation until it succeeds.
     ///
     /// Gives up on a permanent error, after [`RETRY_TIMEOUT`], or when the run is canceled.
-    pub async fn insist<T, F>(&mut self, attempt: impl Fn() -> F + Send + Sync) -> Result<T, RunEnd>
+    pub async fn retry<T, F>(&mut self, attempt: impl Fn() -> F + Send + Sync) -> Result<T, RunEnd>
     where
         F: Future<Output = anyhow::Result<T>> + Send,
         T: Send,
     {
-        let until = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + RETRY_TIMEOUT;
         loop {
-            self.wanted()?;
+            self.ensure_not_canceled()?;
             let error = match attempt().await {
-                Ok(done) => return Ok(done),
+                Ok(value) => return Ok(value),
                 Err(error) => error,
             };
-            let lasts = is_refused(&error) || is_forbidden(&error) || error.is::<Taken>();
-            if lasts || Instant::now() >= until {
-                return Err(RunEnd::NotMeasured(words(&error)));
+            let is_permanent = is_admission_denied(&error) || is_forbidden(&error) || error.is::<NameConflictError>();
+            if is_permanent || Instant::now() >= deadline {
+                return Err(RunEnd::NotMeasured(format_error(&error)));
             }
-            tracing::warn!(error = words(&error), "drill step failed; retrying");
-            sleep(AGAIN).await;
+            tracing::warn!(error = format_error(&error), "drill step failed; retrying");
+            sleep(RETRY_INTERVAL).await;
         }
     }
 
     /// Writes the phase, the message and the injected fault to the drill's status.
-    pub async fn write(&mut self, phase: DrillPhase, message: String) -> anyhow::Result<()> {
-        let (broken, at) = self.broken.clone().unzip();
-        let written = self.status.write(|s| {
+    pub async fn write_status(&mut self, phase: DrillPhase, message: String) -> anyhow::Result<()> {
+        let (primary, injected_at) = self.injected_fault.clone().unzip();
+        let update = self.status.update(|s| {
             s.phase = Some(phase);
             s.message = Some(message);
-            s.broken = broken;
-            s.broken_at = at;
+            s.broken = primary;
+            s.broken_at = injected_at;
         });
-        written.await
+        update.await
     }
 
     /// Like [`Self::write_status`], but only logs a failure. The next update includes the missed
     /// state.
-    pub async fn tell(&mut self, phase: DrillPhase, message: String) {
-        if let Err(error) = self.write(phase, message).await {
+    pub async fn report_progress(&mut self, phase: DrillPhase, message: String) {
+        if let Err(error) = self.write_status(phase, message).await {
             tracing::warn!(
-                error = words(&error),
+                error = format_error(&error),
                 "failed to update the FailoverDrill status"
             );
         }
@@ -251,100 +251,100 @@ impl Run {
 
     /// Waits for the load to become steady, injects the fault, and waits for the failover to
     /// complete.
-    async fn under_load(&mut self, hears: &watch::Receiver<Option<Heard>>) -> Result<(), RunEnd> {
-        let until = Instant::now() + MEETS_WITHIN;
-        while hears.borrow().is_none() {
-            self.wanted()?;
-            self.await_client(until).await?;
+    async fn run_under_load(&mut self, progress_rx: &watch::Receiver<Option<ClientReport>>) -> Result<(), RunEnd> {
+        let deadline = Instant::now() + STARTUP_TIMEOUT;
+        while progress_rx.borrow().is_none() {
+            self.ensure_not_canceled()?;
+            self.poll_client_pod(deadline).await?;
         }
         let since = Timestamp::now();
-        while !self.look(hears, since)? {
-            self.ask_once().await;
-            let phase = self.client.as_ref().map(|c| c.phase);
-            let broken = self.broken.is_some();
-            if !broken && phase == Some(ClientPhase::Steady) {
-                self.break_store().await?;
-            } else if !broken && phase >= Some(ClientPhase::Rising) {
+        while !self.check_failover_complete(progress_rx, since)? {
+            self.withdraw_switchover_after_election().await;
+            let phase = self.client_progress.as_ref().map(|c| c.phase);
+            let fault_injected = self.injected_fault.is_some();
+            if !fault_injected && phase == Some(ClientPhase::Steady) {
+                self.inject_fault().await?;
+            } else if !fault_injected && phase >= Some(ClientPhase::Rising) {
                 let rate = self.drill().spec.load.commits_per_second;
-                let words = format!(
+                let message = format!(
                     "ramping the load up to {rate} commits per second; no fault injected yet"
                 );
-                self.tell(DrillPhase::Loading, words).await;
+                self.report_progress(DrillPhase::Loading, message).await;
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
     /// Evaluates the store, the workflows and the client's progress, and returns whether the
     /// failover is complete.
-    fn look(
+    fn check_failover_complete(
         &mut self,
-        hears: &watch::Receiver<Option<Heard>>,
+        progress_rx: &watch::Receiver<Option<ClientReport>>,
         since: Timestamp,
     ) -> Result<bool, RunEnd> {
-        self.wanted()?;
-        let (Some(heard), Some(store)) = (hears.borrow().clone(), &self.store) else {
+        self.ensure_not_canceled()?;
+        let (Some(report), Some(store)) = (progress_rx.borrow().clone(), &self.store) else {
             return Ok(false);
         };
         let drill = self.drill();
         let workflows = self
             .drills
             .workflows_in(&drill.namespace().unwrap_or_default());
-        let during = During {
+        let snapshot = During {
             drill: &drill.spec,
             store,
             workflows: &workflows,
             since,
             broken: self
-                .broken
+                .injected_fault
                 .as_ref()
                 .map(|(primary, at)| Broken { primary, at: at.0 }),
-            client: &heard.progress,
-            unheard: heard.ago(),
+            client: &report.progress,
+            unheard: report.age(),
             now: Timestamp::now(),
         };
-        let verdict = match must_end(&during) {
+        let result = match must_end(&snapshot) {
             Some(end) => Err(end),
-            None => Ok(is_over(&during)),
+            None => Ok(is_over(&snapshot)),
         };
-        self.client = Some(heard.progress);
-        verdict
+        self.client_progress = Some(report.progress);
+        result
     }
 
     /// Has the client verify that every acknowledged commit is in the database.
-    async fn compare(&mut self, orders: &Orders) -> Result<(), RunEnd> {
-        let until = Instant::now() + COMPARES_WITHIN;
-        let (mut heard, mut last) = (Instant::now(), String::new());
-        while Instant::now() < until && heard.elapsed() < SILENT {
-            match orders.check().await {
+    async fn check_commits(&mut self, client: &Orders) -> Result<(), RunEnd> {
+        let deadline = Instant::now() + COMMIT_CHECK_TIMEOUT;
+        let (mut last_response_at, mut last_error) = (Instant::now(), String::new());
+        while Instant::now() < deadline && last_response_at.elapsed() < CLIENT_RESPONSE_TIMEOUT {
+            match client.check().await {
                 Ok(progress) => {
-                    heard = Instant::now();
+                    last_response_at = Instant::now();
                     let phase = progress.phase;
-                    let trouble = progress.trouble.clone();
-                    self.client = Some(progress);
+                    let client_error = progress.trouble.clone();
+                    self.client_progress = Some(progress);
                     match phase {
                         ClientPhase::Done => return Ok(()),
                         ClientPhase::Failed => {
-                            let why = trouble.unwrap_or_default();
+                            let cause = client_error.unwrap_or_default();
                             return Err(RunEnd::NotMeasured(format!(
-                                "the drill client failed to check for lost commits: {why}"
+                                "the drill client failed to check for lost commits: {cause}"
                             )));
                         }
                         _ => {}
                     }
                 }
-                Err(error) => last = format!("{error:#}"),
+                Err(error) => last_error = format!("{error:#}"),
             }
-            self.wanted()?;
-            let words = "checking that every acknowledged commit is in the database";
-            self.tell(DrillPhase::Checking, words.to_owned()).await;
-            sleep(LOOK).await;
+            self.ensure_not_canceled()?;
+            let message = "checking that every acknowledged commit is in the database";
+            self.report_progress(DrillPhase::Checking, message.to_owned()).await;
+            sleep(POLL_INTERVAL).await;
         }
         Err(RunEnd::NotMeasured(format!(
-            "timed out waiting for the drill client to check for lost commits (limits: {} s in total, {} s without a response): {last}",
-            COMPARES_WITHIN.as_secs(),
-            SILENT.as_secs()
+            "timed out waiting for the drill client to check for lost commits (limits: {} s in total, {} s without a response): {last_error}",
+            COMMIT_CHECK_TIMEOUT.as_secs(),
+            CLIENT_RESPONSE_TIMEOUT.as_secs()
         )))
     }
 }

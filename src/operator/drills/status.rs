@@ -13,53 +13,53 @@ use kube::api::{Patch, PatchParams};
 use kube::{Api, ResourceExt};
 use serde_json::json;
 
-use crate::common::context::{Context, bounded};
+use crate::common::context::{Context, call_api};
 
 /// The maximum message length that the CRD schema accepts.
-const MESSAGE_MAX: usize = 2048;
+const MAX_MESSAGE_LEN: usize = 2048;
 
 /// Writes the status of one drill and remembers the last version written.
 #[derive(Clone)]
-pub struct DrillStatus {
+pub struct DrillStatusWriter {
     ctx: Arc<Context>,
     pub drill: Arc<FailoverDrill>,
-    written: FailoverDrillStatus,
+    last_written: FailoverDrillStatus,
 }
 
-impl DrillStatus {
+impl DrillStatusWriter {
     /// Creates a writer. `drill` must be freshly read, because its status is the baseline for
     /// detecting changes.
     #[must_use]
-    pub fn of(ctx: Arc<Context>, drill: Arc<FailoverDrill>) -> Self {
+    pub fn new(ctx: Arc<Context>, drill: Arc<FailoverDrill>) -> Self {
         Self {
             ctx,
-            written: drill.status.clone().unwrap_or_default(),
+            last_written: drill.status.clone().unwrap_or_default(),
             drill,
         }
     }
 
     #[must_use]
-    pub fn written(&self) -> &FailoverDrillStatus {
-        &self.written
+    pub fn last_written(&self) -> &FailoverDrillStatus {
+        &self.last_written
     }
 
     /// Applies `change` to the status, recomputes the condition, and writes the result if it
     /// differs. Fails if the drill no longer exists.
-    pub async fn write(
+    pub async fn update(
         &mut self,
         change: impl FnOnce(&mut FailoverDrillStatus) + Send,
     ) -> anyhow::Result<()> {
-        let mut new = self.written.clone();
-        change(&mut new);
-        new.observed_generation = self.drill.metadata.generation;
-        new.message = new
+        let mut status = self.last_written.clone();
+        change(&mut status);
+        status.observed_generation = self.drill.metadata.generation;
+        status.message = status
             .message
             .filter(|message| !message.is_empty())
-            .map(|message| text::cut(&message, MESSAGE_MAX).to_owned());
-        let said = condition(&new).into_iter().collect::<Vec<_>>();
+            .map(|message| text::cut(&message, MAX_MESSAGE_LEN).to_owned());
+        let drafts = ended_condition(&status).into_iter().collect::<Vec<_>>();
         let generation = self.drill.metadata.generation;
-        new.conditions = conditions::merge(&new.conditions, &said, generation, Timestamp::now());
-        if new == self.written {
+        status.conditions = conditions::merge(&status.conditions, &drafts, generation, Timestamp::now());
+        if status == self.last_written {
             return Ok(());
         }
         let drill = &self.drill;
@@ -68,23 +68,23 @@ impl DrillStatus {
         let patch = json!({
             "apiVersion": format!("{GROUP}/{VERSION}"), "kind": "FailoverDrill",
             // The UID keeps the patch from applying to a recreated drill of the same name.
-            "metadata": { "uid": drill.uid() }, "status": new,
+            "metadata": { "uid": drill.uid() }, "status": status,
         });
         let params = PatchParams::apply(names::OPERATOR_FIELD_MANAGER).force();
         let (name, patch) = (drill.name_any(), Patch::Apply(patch));
-        bounded(
+        call_api(
             "update the FailoverDrill status",
             api.patch_status(&name, &params, &patch),
         )
         .await?;
-        self.written = new;
+        self.last_written = status;
         Ok(())
     }
 }
 
 /// Clears the previous run from the status. Keeps `ended_at`, from which the next run is scheduled,
 /// and `proved_at`, from which the drill is judged overdue.
-pub fn begin_anew(status: &mut FailoverDrillStatus) {
+pub fn reset_for_new_run(status: &mut FailoverDrillStatus) {
     *status = FailoverDrillStatus {
         conditions: std::mem::take(&mut status.conditions),
         observed_generation: status.observed_generation,
@@ -96,10 +96,10 @@ pub fn begin_anew(status: &mut FailoverDrillStatus) {
 }
 
 /// Returns the `Ended` condition, or `None` for a drill that has never been due.
-fn condition(status: &FailoverDrillStatus) -> Option<ConditionDraft> {
+fn ended_condition(status: &FailoverDrillStatus) -> Option<ConditionDraft> {
     let message = status.message.clone().unwrap_or_default();
     let (ended, reason) = match (status.phase?, status.verdict) {
-        (DrillPhase::Ended, Some(verdict)) => (true, reason(verdict)),
+        (DrillPhase::Ended, Some(verdict)) => (true, verdict_reason(verdict)),
         (DrillPhase::Waiting, _) => (false, reasons::WAITING),
         _ => (false, reasons::UNDER_WAY),
     };
@@ -113,7 +113,7 @@ fn condition(status: &FailoverDrillStatus) -> Option<ConditionDraft> {
 
 /// Returns the name of a verdict as used in condition reasons, metrics and reports.
 #[must_use]
-pub fn reason(verdict: DrillVerdict) -> &'static str {
+pub fn verdict_reason(verdict: DrillVerdict) -> &'static str {
     match verdict {
         DrillVerdict::Passed => reasons::PASSED,
         DrillVerdict::Failed => reasons::FAILED,

@@ -20,31 +20,31 @@ use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::client::LOOK;
+use super::client::POLL_INTERVAL;
 use super::objects::metadata;
-use super::run::{MEETS_WITHIN, Run};
-use crate::common::context::bounded;
+use super::run::{STARTUP_TIMEOUT, DrillRun};
+use crate::common::context::call_api;
 use crate::common::owned_objects::OwnedObjects;
 
 /// The name of the shadow workflow's only target.
-const TARGET: &str = "people";
+const TARGET_NAME: &str = "people";
 /// The only identifier of synthetic data subjects.
-const IDENTIFIER: &str = "number";
+const IDENTIFIER_NAME: &str = "number";
 
 /// Builds the manifest of the shadow workflow for `workflow`, with the metadata of a drill run.
-pub fn twin_of(workflow: &RightsWorkflow, metadata: &Value) -> serde_json::Result<Value> {
+pub fn build_shadow_workflow(workflow: &RightsWorkflow, metadata: &Value) -> serde_json::Result<Value> {
     // Synthetic requests need no web console.
     let spec = RightsWorkflowSpec {
         desk: None,
         ..workflow.spec.clone()
     };
     let mut spec = serde_json::to_value(spec)?;
-    spec["identifiers"] = json!([IDENTIFIER]);
+    spec["identifiers"] = json!([IDENTIFIER_NAME]);
     spec["targets"] = json!([{
-        "name": TARGET, "type": "PostgreSQL",
+        "name": TARGET_NAME, "type": "PostgreSQL",
         "postgresql": {
             "storeRef": workflow.spec.ledger_ref,
-            "erase": [{ "table": PEOPLE, "where": { IDENTIFIER: IDENTIFIER } }],
+            "erase": [{ "table": PEOPLE, "where": { IDENTIFIER_NAME: IDENTIFIER_NAME } }],
         },
     }]);
     // A missing row was erased earlier, and the client counts that case, so close the request
@@ -56,7 +56,7 @@ pub fn twin_of(workflow: &RightsWorkflow, metadata: &Value) -> serde_json::Resul
     let accepted = workflow.spec.accepted_omissions.iter();
     let accepted = accepted.filter(|a| seen.insert(&a.omission)).cloned();
     let accepted = accepted.map(|mut a| {
-        TARGET.clone_into(&mut a.target);
+        TARGET_NAME.clone_into(&mut a.target);
         a
     });
     spec["acceptedOmissions"] = json!(accepted.collect::<Vec<_>>());
@@ -68,7 +68,7 @@ pub fn twin_of(workflow: &RightsWorkflow, metadata: &Value) -> serde_json::Resul
 
 /// Returns the drill client's command-line arguments for the shadow workflow, if the drill has one.
 #[must_use]
-pub fn arguments(drill: &FailoverDrill, run: &str) -> Vec<String> {
+pub fn client_args(drill: &FailoverDrill, run: &str) -> Vec<String> {
     if drill.spec.workflow_ref.is_none() {
         return Vec::new();
     }
@@ -85,8 +85,8 @@ pub fn arguments(drill: &FailoverDrill, run: &str) -> Vec<String> {
     ]
 }
 
-impl Run {
-    fn workflows(&self) -> Api<RightsWorkflow> {
+impl DrillRun {
+    fn workflow_api(&self) -> Api<RightsWorkflow> {
         let namespace = self.drill().namespace().unwrap_or_default();
         Api::namespaced(self.drills.ctx.client.clone(), &namespace)
     }
@@ -94,14 +94,14 @@ impl Run {
     /// Fetches the workflow to shadow, if the drill references one.
     ///
     /// Fails if the workflow does not exist or its ledger is in another store.
-    pub(super) async fn original(&mut self) -> Result<Option<RightsWorkflow>, RunEnd> {
+    pub(super) async fn get_original_workflow(&mut self) -> Result<Option<RightsWorkflow>, RunEnd> {
         let drill = self.drill().clone();
         let Some(reference) = &drill.spec.workflow_ref else {
             return Ok(None);
         };
-        let (api, name) = (self.workflows(), &reference.name);
+        let (api, name) = (self.workflow_api(), &reference.name);
         let found = self
-            .insist(|| bounded("get the workflow", api.get_opt(name)))
+            .retry(|| call_api("get the workflow", api.get_opt(name)))
             .await?;
         let store = &drill.spec.store_ref.name;
         let Some(workflow) = found else {
@@ -122,73 +122,73 @@ impl Run {
 
     /// Creates the shadow workflow and waits up to [`STARTUP_TIMEOUT`] until it accepts requests
     /// and has workers.
-    pub(super) async fn make_twin(&mut self, original: &RightsWorkflow) -> Result<(), RunEnd> {
+    pub(super) async fn create_shadow_workflow(&mut self, original: &RightsWorkflow) -> Result<(), RunEnd> {
         let (ctx, drill) = (self.drills.ctx.clone(), self.drill().clone());
         let run = self.name.clone().unwrap_or_default();
-        let wanted = twin_of(original, &metadata(&drill, &run)).map_err(|_| {
+        let manifest = build_shadow_workflow(original, &metadata(&drill, &run)).map_err(|_| {
             RunEnd::NotMeasured("failed to serialize the shadow workflow".to_owned())
         })?;
         let resource = ApiResource::erase::<RightsWorkflow>(&());
-        self.insist(|| async {
-            let owned = OwnedObjects::of(&ctx, &*drill, "drill", labels::FAILOVER_DRILL);
-            owned.create(&resource, &wanted).await
+        self.retry(|| async {
+            let owned = OwnedObjects::new(&ctx, &*drill, "drill", labels::FAILOVER_DRILL);
+            owned.create(&resource, &manifest).await
         })
         .await?;
-        let until = Instant::now() + MEETS_WITHIN;
-        let api = self.workflows();
+        let deadline = Instant::now() + STARTUP_TIMEOUT;
+        let api = self.workflow_api();
         loop {
-            let twin = self
-                .insist(|| bounded("get the shadow workflow", api.get_opt(&run)))
+            let shadow = self
+                .retry(|| call_api("get the shadow workflow", api.get_opt(&run)))
                 .await?;
-            let Some(twin) = twin else {
-                let words = format!("shadow workflow {run} was deleted");
-                return Err(RunEnd::NotMeasured(words));
+            let Some(shadow) = shadow else {
+                let message = format!("shadow workflow {run} was deleted");
+                return Err(RunEnd::NotMeasured(message));
             };
-            let conditions = twin.status.map(|s| s.conditions).unwrap_or_default();
+            let conditions = shadow.status.map(|s| s.conditions).unwrap_or_default();
             if is_true(&conditions, READY) {
                 return Ok(());
             }
             let ready = conditions.iter().find(|c| c.type_ == READY);
-            let why = ready.map_or("it has no Ready condition yet", |c| c.message.as_str());
-            let words = format!("waiting for shadow workflow {run} to become ready: {why}");
-            if Instant::now() >= until {
-                let words = format!("timed out after {} s {words}", MEETS_WITHIN.as_secs());
-                return Err(RunEnd::NotMeasured(words));
+            let cause = ready.map_or("it has no Ready condition yet", |c| c.message.as_str());
+            let message = format!("waiting for shadow workflow {run} to become ready: {cause}");
+            if Instant::now() >= deadline {
+                let message = format!("timed out after {} s {message}", STARTUP_TIMEOUT.as_secs());
+                return Err(RunEnd::NotMeasured(message));
             }
-            self.tell(DrillPhase::Preparing, words).await;
-            sleep(LOOK).await;
+            self.report_progress(DrillPhase::Preparing, message).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 /// Returns the remaining pods and Secrets of a run's shadow workflow, which are deleted along with
 /// it. Force-deletes terminating pods, because their work is no longer needed.
-pub async fn remains(owned: &OwnedObjects<'_>, run: &str) -> anyhow::Result<Vec<String>> {
-    let ours = format!(
+pub async fn reap_remaining_objects(owned: &OwnedObjects<'_>, run: &str) -> anyhow::Result<Vec<String>> {
+    let selector = format!(
         "{}={},{}={run}",
         labels::MANAGED_BY,
         labels::MANAGED_BY_VALUE,
         labels::WORKFLOW
     );
-    let ours = ListParams::default().labels(&ours);
-    let mut left = Vec::new();
+    let selector = ListParams::default().labels(&selector);
+    let mut remaining = Vec::new();
     for resource in [
         ApiResource::erase::<Pod>(&()),
         ApiResource::erase::<Secret>(&()),
     ] {
         let api = owned.api(&resource);
-        let found = bounded(
+        let objects = call_api(
             "list the resources of the shadow workflow",
-            api.list_metadata(&ours),
+            api.list_metadata(&selector),
         )
         .await?;
-        for object in found {
+        for object in objects {
             let (name, uid) = (object.name_any(), object.uid().unwrap_or_default());
             if resource.kind == "Pod" && object.metadata.deletion_timestamp.is_some() {
                 owned.kill(&name, &uid).await?;
             }
-            left.push(format!("{} {name}", resource.kind));
+            remaining.push(format!("{} {name}", resource.kind));
         }
     }
-    Ok(left)
+    Ok(remaining)
 }

@@ -15,46 +15,46 @@ use kube::ResourceExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::plan::Write;
+use super::plan::TopologyWrite;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::labels;
 use domicile_rules::residency::binding::MOST_NODES;
 
 /// The admission policy that checks pod bindings against the status of a ResidencyPolicy.
-pub const BINDING: &str = "domicile-binding";
+pub const POD_BINDING_POLICY: &str = "domicile-binding";
 /// The admission policy that rejects all pods in a namespace that names a nonexistent
 /// ResidencyPolicy.
-pub const UNKNOWN: &str = "domicile-unknown-residency";
+pub const UNKNOWN_RESIDENCY_POLICY: &str = "domicile-unknown-residency";
 
 /// The first Kubernetes version that exposes the node's region to admission control when a pod is
 /// bound.
-const REGION_AT_BINDING: (u32, u32) = (1, 35);
+const MIN_VERSION_WITH_NODE_REGION: (u32, u32) = (1, 35);
 
 /// The admission control features that the API server provides.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Gate {
+pub struct AdmissionSupport {
     /// Whether both admission policies are installed.
     pub installed: bool,
     /// The Kubernetes version as (major, minor).
     pub version: (u32, u32),
 }
 
-impl Gate {
-    fn shows_region(&self) -> bool {
-        self.version >= REGION_AT_BINDING
+impl AdmissionSupport {
+    fn exposes_node_region(&self) -> bool {
+        self.version >= MIN_VERSION_WITH_NODE_REGION
     }
 
     /// Returns whether a policy that permits `nodes` can be enforced when pods are bound. `None`
     /// means that there are too many nodes to list.
     #[must_use]
-    pub fn enforces(&self, nodes: Option<&[String]>) -> bool {
-        self.installed && (nodes.is_some() || self.shows_region())
+    pub fn can_enforce(&self, nodes: Option<&[String]>) -> bool {
+        self.installed && (nodes.is_some() || self.exposes_node_region())
     }
 }
 
 /// Parses a Kubernetes version, ignoring vendor suffixes such as the `+` in `35+`.
 #[must_use]
-pub fn version(major: &str, minor: &str) -> Option<(u32, u32)> {
+pub fn parse_version(major: &str, minor: &str) -> Option<(u32, u32)> {
     let number = |text: &str| {
         let end = text
             .find(|c: char| !c.is_ascii_digit())
@@ -67,29 +67,29 @@ pub fn version(major: &str, minor: &str) -> Option<(u32, u32)> {
 /// Returns the policy's `Enforced` condition, which reports whether the API server rejects pods
 /// that violate it.
 #[must_use]
-pub fn verdict(gate: &Gate, policy: &str, nodes: Option<&[String]>) -> ConditionDraft {
-    let what = format!(
+pub fn enforced_condition(support: &AdmissionSupport, policy: &str, nodes: Option<&[String]>) -> ConditionDraft {
+    let enforced_message = format!(
         "in namespaces labeled {}={policy}, admission control rejects pods on nodes that this policy does not permit",
         labels::RESIDENCY
     );
-    let (major, minor) = gate.version;
-    let ours = "Domicile still places its own pods only on permitted nodes";
-    let (holds, reason, message) = match (gate.installed, gate.shows_region(), nodes) {
+    let (major, minor) = support.version;
+    let own_pods_note = "Domicile still places its own pods only on permitted nodes";
+    let (enforced, reason, message) = match (support.installed, support.exposes_node_region(), nodes) {
         (false, ..) => (
             false,
             reasons::ADMISSION_MISSING,
             format!(
-                "the ValidatingAdmissionPolicies {BINDING} and {UNKNOWN} are not installed (Helm value admission.enabled), so other \
-                 workloads in namespaces labeled {}={policy} can run on nodes that this policy does not permit; {ours}",
+                "the ValidatingAdmissionPolicies {POD_BINDING_POLICY} and {UNKNOWN_RESIDENCY_POLICY} are not installed (Helm value admission.enabled), so other \
+                 workloads in namespaces labeled {}={policy} can run on nodes that this policy does not permit; {own_pods_note}",
                 labels::RESIDENCY
             ),
         ),
-        (true, true, Some(_)) => (true, reasons::AS_SPECIFIED, what),
+        (true, true, Some(_)) => (true, reasons::AS_SPECIFIED, enforced_message),
         (true, false, Some(_)) => (
             true,
             reasons::AS_SPECIFIED,
             format!(
-                "{what}. The check uses only the node name, because Kubernetes {major}.{minor} does not expose the node's region when \
+                "{enforced_message}. The check uses only the node name, because Kubernetes {major}.{minor} does not expose the node's region when \
                  a pod is bound (1.35 and later do). A pod can therefore still be bound to a node that was relabeled moments earlier"
             ),
         ),
@@ -97,7 +97,7 @@ pub fn verdict(gate: &Gate, policy: &str, nodes: Option<&[String]>) -> Condition
             true,
             reasons::AS_SPECIFIED,
             format!(
-                "{what}. The check uses only the node label topology.kubernetes.io/region, because the policy permits more than \
+                "{enforced_message}. The check uses only the node label topology.kubernetes.io/region, because the policy permits more than \
                  {MOST_NODES} nodes. The check does not detect that a node's other labels or providerID contradict that label"
             ),
         ),
@@ -107,22 +107,22 @@ pub fn verdict(gate: &Gate, policy: &str, nodes: Option<&[String]>) -> Condition
             format!(
                 "admission control cannot enforce this policy: it permits more than {MOST_NODES} nodes, too many to list by name, and \
                  Kubernetes {major}.{minor} does not expose the node's region when a pod is bound (1.35 and later do). Other \
-                 workloads in namespaces labeled {}={policy} can run on any node; {ours}",
+                 workloads in namespaces labeled {}={policy} can run on any node; {own_pods_note}",
                 labels::RESIDENCY
             ),
         ),
     };
-    ConditionDraft::new(conditions::ENFORCED, holds, reason, message)
+    ConditionDraft::new(conditions::ENFORCED, enforced, reason, message)
 }
 
 /// Returns the name of a policy's binding. Policy names cannot contain `.`, so the names cannot
 /// collide.
 #[must_use]
-pub fn name(policy: &str) -> String {
-    format!("{BINDING}.{policy}")
+pub fn binding_name(policy: &str) -> String {
+    format!("{POD_BINDING_POLICY}.{policy}")
 }
 
-fn object(name: &str, spec: ValidatingAdmissionPolicyBindingSpec) -> Binding {
+fn new_binding(name: &str, spec: ValidatingAdmissionPolicyBindingSpec) -> Binding {
     let mut binding = Binding {
         spec,
         ..Binding::default()
@@ -140,13 +140,13 @@ fn object(name: &str, spec: ValidatingAdmissionPolicyBindingSpec) -> Binding {
 
 /// Builds a binding spec with all server-side defaults set explicitly, so that it compares equal to
 /// the stored object.
-fn spec(
-    admission: &str,
+fn binding_spec(
+    admission_policy: &str,
     params: Option<ParamRef>,
     namespaces: LabelSelector,
 ) -> ValidatingAdmissionPolicyBindingSpec {
     ValidatingAdmissionPolicyBindingSpec {
-        policy_name: admission.to_owned(),
+        policy_name: admission_policy.to_owned(),
         param_ref: params,
         match_resources: Some(MatchResources {
             namespace_selector: Some(namespaces),
@@ -158,35 +158,35 @@ fn spec(
     }
 }
 
-fn of_policy(policy: &str) -> Binding {
+fn policy_binding(policy: &str) -> Binding {
     let params = ParamRef {
         name: Some(policy.to_owned()),
         parameter_not_found_action: Some("Deny".to_owned()),
         ..ParamRef::default()
     };
-    let labelled = LabelSelector {
+    let selector = LabelSelector {
         match_labels: Some([(labels::RESIDENCY.to_owned(), policy.to_owned())].into()),
         ..LabelSelector::default()
     };
-    object(&name(policy), spec(BINDING, Some(params), labelled))
+    new_binding(&binding_name(policy), binding_spec(POD_BINDING_POLICY, Some(params), selector))
 }
 
-fn of_others(known: &BTreeSet<&str>) -> Binding {
+fn catch_all_binding(excluded: &BTreeSet<&str>) -> Binding {
     let requirement = |operator: &str, values: Option<Vec<String>>| LabelSelectorRequirement {
         key: labels::RESIDENCY.to_owned(),
         operator: operator.to_owned(),
         values,
     };
     let mut expressions = vec![requirement("Exists", None)];
-    if !known.is_empty() {
-        let values = known.iter().map(|k| (*k).to_owned()).collect();
+    if !excluded.is_empty() {
+        let values = excluded.iter().map(|k| (*k).to_owned()).collect();
         expressions.push(requirement("NotIn", Some(values)));
     }
-    let labelled = LabelSelector {
+    let selector = LabelSelector {
         match_expressions: Some(expressions),
         ..LabelSelector::default()
     };
-    object(UNKNOWN, spec(UNKNOWN, None, labelled))
+    new_binding(UNKNOWN_RESIDENCY_POLICY, binding_spec(UNKNOWN_RESIDENCY_POLICY, None, selector))
 }
 
 /// Returns the writes after which exactly the policies in `enforced` have a binding.
@@ -195,43 +195,43 @@ fn of_others(known: &BTreeSet<&str>) -> Binding {
 /// binding.
 #[must_use]
 pub fn plan(
-    gate: &Gate,
+    support: &AdmissionSupport,
     enforced: &BTreeSet<String>,
-    waived: &BTreeSet<String>,
-    there: &[Arc<Binding>],
-) -> Vec<Write> {
-    let mut wanted: BTreeMap<String, Binding> = BTreeMap::new();
-    let found = |name: &str| there.iter().find(|b| b.name_any() == name);
-    let is = |wanted: &Binding| {
-        found(&wanted.name_any())
-            .is_some_and(|b| b.spec == wanted.spec && b.metadata.deletion_timestamp.is_none())
+    unenforceable: &BTreeSet<String>,
+    existing: &[Arc<Binding>],
+) -> Vec<TopologyWrite> {
+    let mut desired: BTreeMap<String, Binding> = BTreeMap::new();
+    let find_existing = |name: &str| existing.iter().find(|b| b.name_any() == name);
+    let is_up_to_date = |desired: &Binding| {
+        find_existing(&desired.name_any())
+            .is_some_and(|b| b.spec == desired.spec && b.metadata.deletion_timestamp.is_none())
     };
-    if gate.installed {
-        let mut known: BTreeSet<&str> = waived.iter().map(String::as_str).collect();
+    if support.installed {
+        let mut excluded: BTreeSet<&str> = unenforceable.iter().map(String::as_str).collect();
         for policy in enforced {
-            let binding = of_policy(policy);
-            if is(&binding) {
-                known.insert(policy);
+            let binding = policy_binding(policy);
+            if is_up_to_date(&binding) {
+                excluded.insert(policy);
             }
-            wanted.insert(binding.name_any(), binding);
+            desired.insert(binding.name_any(), binding);
         }
-        wanted.insert(UNKNOWN.to_owned(), of_others(&known));
+        desired.insert(UNKNOWN_RESIDENCY_POLICY.to_owned(), catch_all_binding(&excluded));
     }
-    let mut writes: Vec<Write> = wanted
+    let mut writes: Vec<TopologyWrite> = desired
         .values()
-        .filter(|b| !is(b))
-        .map(|b| Write::Bind(Box::new(b.clone())))
+        .filter(|b| !is_up_to_date(b))
+        .map(|b| TopologyWrite::ApplyBinding(Box::new(b.clone())))
         .collect();
-    let ours = |b: &Binding| {
+    let is_managed = |b: &Binding| {
         b.labels().get(labels::MANAGED_BY).map(String::as_str) == Some(labels::MANAGED_BY_VALUE)
     };
-    let surplus = there
+    let obsolete = existing
         .iter()
-        .filter(|b| ours(b) && !wanted.contains_key(&b.name_any()))
+        .filter(|b| is_managed(b) && !desired.contains_key(&b.name_any()))
         .filter(|b| b.metadata.deletion_timestamp.is_none());
     // Delete obsolete bindings only after the catch-all binding covers their namespaces.
-    let held = !gate.installed || wanted.get(UNKNOWN).is_some_and(is);
-    writes.extend(surplus.filter(|_| held).map(|b| Write::Unbind {
+    let catch_all_ready = !support.installed || desired.get(UNKNOWN_RESIDENCY_POLICY).is_some_and(is_up_to_date);
+    writes.extend(obsolete.filter(|_| catch_all_ready).map(|b| TopologyWrite::DeleteBinding {
         name: b.name_any(),
         uid: b.uid().unwrap_or_default(),
     }));
@@ -243,7 +243,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const NOW: Gate = Gate {
+    const FULL_SUPPORT: AdmissionSupport = AdmissionSupport {
         installed: true,
         version: (1, 37),
     };
@@ -252,20 +252,20 @@ mod tests {
         names.iter().map(|n| (*n).to_owned()).collect()
     }
 
-    fn execute(there: &mut Vec<Arc<Binding>>, write: &Write) {
+    fn apply_write(existing: &mut Vec<Arc<Binding>>, write: &TopologyWrite) {
         match write {
-            Write::Bind(b) => {
-                there.retain(|t| t.name_any() != b.name_any());
-                there.push(Arc::new((**b).clone()));
+            TopologyWrite::ApplyBinding(b) => {
+                existing.retain(|t| t.name_any() != b.name_any());
+                existing.push(Arc::new((**b).clone()));
             }
-            Write::Unbind { name, .. } => there.retain(|t| t.name_any() != *name),
+            TopologyWrite::DeleteBinding { name, .. } => existing.retain(|t| t.name_any() != *name),
             other => panic!("{other:?}"),
         }
     }
 
     /// Returns whether any binding matches a namespace with this residency label.
-    fn held(there: &[Arc<Binding>], label: &str) -> bool {
-        there.iter().any(|b| {
+    fn is_covered(existing: &[Arc<Binding>], label: &str) -> bool {
+        existing.iter().any(|b| {
             let resources = b.spec.match_resources.clone().unwrap();
             let selector = resources.namespace_selector.unwrap();
             let labels = selector.match_labels.unwrap_or_default();
@@ -278,74 +278,74 @@ mod tests {
     }
 
     #[test]
-    fn versions_are_read_as_clouds_write_them() {
-        assert_eq!(version("1", "34+"), Some((1, 34)));
-        assert_eq!(version("1", "35"), Some((1, 35)));
-        assert_eq!(version("1", ""), None);
+    fn parses_versions_with_vendor_suffix() {
+        assert_eq!(parse_version("1", "34+"), Some((1, 34)));
+        assert_eq!(parse_version("1", "35"), Some((1, 35)));
+        assert_eq!(parse_version("1", ""), None);
     }
 
     #[test]
-    fn what_is_not_covered_is_said() {
-        let old = Gate {
+    fn condition_reports_enforcement_gaps() {
+        let old = AdmissionSupport {
             version: (1, 34),
-            ..NOW
+            ..FULL_SUPPORT
         };
         let nodes = vec!["n".to_owned()];
-        let said = |gate: &Gate, nodes| {
-            let v = verdict(gate, "records", nodes);
+        let condition = |support: &AdmissionSupport, nodes| {
+            let v = enforced_condition(support, "records", nodes);
             (v.status, v.reason, v.message)
         };
         assert_eq!(
-            said(&NOW, Some(&nodes[..])).2,
+            condition(&FULL_SUPPORT, Some(&nodes[..])).2,
             "in namespaces labeled domicile.dev/residency=records, admission control rejects pods on nodes that this policy does not permit"
         );
         assert!(
-            said(&old, Some(&nodes[..]))
+            condition(&old, Some(&nodes[..]))
                 .2
                 .contains("uses only the node name")
         );
         assert!(
-            said(&NOW, None)
+            condition(&FULL_SUPPORT, None)
                 .2
                 .contains("uses only the node label topology.kubernetes.io/region")
         );
-        let too_old = said(&old, None);
+        let too_old = condition(&old, None);
         assert_eq!(
             (too_old.0, too_old.1),
             (Some(false), reasons::KUBERNETES_TOO_OLD)
         );
-        let missing = said(&Gate::default(), Some(&nodes[..]));
+        let missing = condition(&AdmissionSupport::default(), Some(&nodes[..]));
         assert_eq!(
             (missing.0, missing.1),
             (Some(false), reasons::ADMISSION_MISSING)
         );
-        assert!(!old.enforces(None) && old.enforces(Some(&nodes)) && NOW.enforces(None));
+        assert!(!old.can_enforce(None) && old.can_enforce(Some(&nodes)) && FULL_SUPPORT.can_enforce(None));
     }
 
     #[test]
-    fn without_the_admission_policies_there_are_no_bindings() {
-        let there = plan(&NOW, &set(&["a"]), &set(&[]), &[]);
-        assert_eq!(there.len(), 2);
+    fn removes_bindings_without_admission_policies() {
+        let initial_writes = plan(&FULL_SUPPORT, &set(&["a"]), &set(&[]), &[]);
+        assert_eq!(initial_writes.len(), 2);
         let mut bindings = vec![];
-        there.iter().for_each(|w| execute(&mut bindings, w));
-        let writes = plan(&Gate::default(), &set(&["a"]), &set(&[]), &bindings);
-        assert!(writes.len() == 2 && writes.iter().all(|w| matches!(w, Write::Unbind { .. })));
+        initial_writes.iter().for_each(|w| apply_write(&mut bindings, w));
+        let writes = plan(&AdmissionSupport::default(), &set(&["a"]), &set(&[]), &bindings);
+        assert!(writes.len() == 2 && writes.iter().all(|w| matches!(w, TopologyWrite::DeleteBinding { .. })));
     }
 
     #[test]
-    fn a_stranger_with_our_name_is_left_alone_and_one_changed_by_hand_is_mended() {
-        let mut changed = of_policy("a");
+    fn ignores_unmanaged_binding_and_reverts_manual_edit() {
+        let mut changed = policy_binding("a");
         changed.spec.validation_actions = vec!["Audit".to_owned()];
-        let mut stranger = of_policy("b");
-        stranger.metadata.labels = None;
+        let mut unmanaged = policy_binding("b");
+        unmanaged.metadata.labels = None;
         let writes = plan(
-            &NOW,
+            &FULL_SUPPORT,
             &set(&["a"]),
             &set(&[]),
-            &[Arc::new(changed), Arc::new(stranger)],
+            &[Arc::new(changed), Arc::new(unmanaged)],
         );
-        assert!(writes.contains(&Write::Bind(Box::new(of_policy("a")))));
-        assert!(writes.iter().all(|w| matches!(w, Write::Bind(_))));
+        assert!(writes.contains(&TopologyWrite::ApplyBinding(Box::new(policy_binding("a")))));
+        assert!(writes.iter().all(|w| matches!(w, TopologyWrite::ApplyBinding(_))));
     }
 
     proptest! {
@@ -354,29 +354,29 @@ mod tests {
         /// While policies are added and removed, and only a prefix of each plan is executed, every
         /// labeled namespace stays covered by a binding and the bindings converge.
         #[test]
-        fn no_labelled_namespace_is_ever_free(
+        fn labeled_namespaces_are_always_covered(
             steps in proptest::collection::vec((proptest::sample::subsequence(&["a", "b", "c"][..], 0..=3), 0usize..4), 1..8),
         ) {
-            let mut there = vec![];
-            let mut first = true;
+            let mut existing = vec![];
+            let mut bootstrapping = true;
             for (policies, count) in steps {
                 let enforced = set(&policies);
-                for write in plan(&NOW, &enforced, &set(&[]), &there).iter().take(count) {
-                    execute(&mut there, write);
+                for write in plan(&FULL_SUPPORT, &enforced, &set(&[]), &existing).iter().take(count) {
+                    apply_write(&mut existing, write);
                 }
-                first &= there.iter().all(|b| b.name_any() != UNKNOWN);
+                bootstrapping &= existing.iter().all(|b| b.name_any() != UNKNOWN_RESIDENCY_POLICY);
                 for label in ["a", "b", "c", "typo"] {
-                    prop_assert!(first || held(&there, label), "{}", label);
+                    prop_assert!(bootstrapping || is_covered(&existing, label), "{}", label);
                 }
             }
             for _ in 0..4 {
-                for write in plan(&NOW, &set(&["a"]), &set(&["old"]), &there) {
-                    execute(&mut there, &write);
+                for write in plan(&FULL_SUPPORT, &set(&["a"]), &set(&["old"]), &existing) {
+                    apply_write(&mut existing, &write);
                 }
             }
-            prop_assert_eq!(plan(&NOW, &set(&["a"]), &set(&["old"]), &there), vec![]);
-            prop_assert_eq!(there.len(), 2);
-            prop_assert!(held(&there, "a") && held(&there, "typo") && !held(&there, "old"));
+            prop_assert_eq!(plan(&FULL_SUPPORT, &set(&["a"]), &set(&["old"]), &existing), vec![]);
+            prop_assert_eq!(existing.len(), 2);
+            prop_assert!(is_covered(&existing, "a") && is_covered(&existing, "typo") && !is_covered(&existing, "old"));
         }
     }
 }

@@ -15,13 +15,13 @@ use kube::core::DeserializeGuard;
 use kube::runtime::reflector::ObjectRef;
 use kube::{Resource, ResourceExt};
 
-use super::{References, generation};
+use super::{ReferenceCaches, spec_version};
 use crate::common::context::Context;
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, labels};
 use domicile_rules::residency::{NodeFacts, Whereabouts, locate, told_by_labels};
 
 /// The cluster-scoped state that can affect a store or a workflow.
-pub struct Geography<'a> {
+pub struct Topology<'a> {
     pub regions: &'a [Arc<Region>],
     pub policies: &'a [Arc<ResidencyPolicy>],
     pub nodes: &'a [NodeFacts],
@@ -31,46 +31,46 @@ pub struct Geography<'a> {
 }
 
 /// The namespace and name of a store or workflow.
-pub type Key = (String, String);
+pub type ObjectKey = (String, String);
 
-fn hash(of: impl Hash) -> u64 {
+fn hash(value: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
-    of.hash(&mut hasher);
+    value.hash(&mut hasher);
     hasher.finish()
 }
 
 /// A [`Topology`] with node fingerprints indexed by region and by node name.
-struct Surroundings<'a> {
-    geography: &'a Geography<'a>,
+struct TopologyIndex<'a> {
+    topology: &'a Topology<'a>,
     by_region: BTreeMap<String, Vec<u64>>,
     by_node: HashMap<&'a str, u64>,
 }
 
-impl<'a> Surroundings<'a> {
-    fn of(geography: &'a Geography<'a>) -> Self {
+impl<'a> TopologyIndex<'a> {
+    fn new(topology: &'a Topology<'a>) -> Self {
         let mut by_region: BTreeMap<String, Vec<u64>> = BTreeMap::new();
         let mut by_node: HashMap<&str, u64> = HashMap::new();
-        for node in geography.nodes {
-            let place = locate(node, geography.regions.iter().map(AsRef::as_ref));
-            let claimed = match place {
+        for node in topology.nodes {
+            let location = locate(node, topology.regions.iter().map(AsRef::as_ref));
+            let matching_regions = match location {
                 Whereabouts::In(region) => vec![region],
                 Whereabouts::Disputed(regions) => regions,
                 Whereabouts::Unclaimed => Vec::new(),
             };
-            let mark = hash((node, &claimed));
-            by_node.insert(&node.name, mark);
-            let mut all: BTreeSet<String> = claimed.into_iter().collect();
+            let fingerprint = hash((node, &matching_regions));
+            by_node.insert(&node.name, fingerprint);
+            let mut affected_regions: BTreeSet<String> = matching_regions.into_iter().collect();
             // A stale verified region label on a node blocks placement in the region that it names.
-            all.extend(node.labels.get(labels::NODE_REGION).cloned());
-            for region in all {
-                by_region.entry(region).or_default().push(mark);
+            affected_regions.extend(node.labels.get(labels::NODE_REGION).cloned());
+            for region in affected_regions {
+                by_region.entry(region).or_default().push(fingerprint);
             }
         }
-        for marks in by_region.values_mut() {
-            marks.sort_unstable();
+        for fingerprints in by_region.values_mut() {
+            fingerprints.sort_unstable();
         }
         Self {
-            geography,
+            topology,
             by_region,
             by_node,
         }
@@ -79,111 +79,111 @@ impl<'a> Surroundings<'a> {
     /// Hashes everything that affects one object: its policy and its namespace's policy, the
     /// Regions that they or the object name, the nodes that match those Regions, and the nodes on
     /// which the object runs.
-    fn mark<'b>(
+    fn fingerprint<'b>(
         &'b self,
         namespace: &str,
         policy: &String,
-        mut named: BTreeSet<&'b str>,
+        mut region_names: BTreeSet<&'b str>,
         nodes: impl Iterator<Item = &'b str>,
     ) -> u64 {
-        let namespace = self.geography.namespaces.get(namespace);
-        let ceiling = namespace.and_then(|labels| labels.get(labels::RESIDENCY));
-        let policies: Vec<&Arc<ResidencyPolicy>> = [Some(policy), ceiling]
+        let namespace = self.topology.namespaces.get(namespace);
+        let namespace_policy = namespace.and_then(|labels| labels.get(labels::RESIDENCY));
+        let policies: Vec<&Arc<ResidencyPolicy>> = [Some(policy), namespace_policy]
             .into_iter()
             .flatten()
             .filter_map(|name| {
-                let mut all = self.geography.policies.iter();
-                all.find(|p| p.name_any() == *name)
+                let mut candidates = self.topology.policies.iter();
+                candidates.find(|p| p.name_any() == *name)
             })
             .collect();
         for permit in policies.iter().flat_map(|p| &p.spec.permits) {
-            named.extend(permit.regions.iter().map(String::as_str));
-            let lists = |r: &&Arc<Region>| {
-                let listed = &r.spec.jurisdictions;
-                listed.iter().any(|j| permit.jurisdictions.contains(j))
+            region_names.extend(permit.regions.iter().map(String::as_str));
+            let shares_jurisdiction = |r: &&Arc<Region>| {
+                let jurisdictions = &r.spec.jurisdictions;
+                jurisdictions.iter().any(|j| permit.jurisdictions.contains(j))
             };
-            let all = self.geography.regions.iter().filter(lists);
-            named.extend(all.filter_map(|r| r.metadata.name.as_deref()));
+            let candidates = self.topology.regions.iter().filter(shares_jurisdiction);
+            region_names.extend(candidates.filter_map(|r| r.metadata.name.as_deref()));
         }
-        let regions: Vec<_> = named
+        let regions: Vec<_> = region_names
             .into_iter()
             .map(|name| {
-                let mut all = self.geography.regions.iter();
-                let region = all.find(|r| r.name_any() == name);
+                let mut candidates = self.topology.regions.iter();
+                let region = candidates.find(|r| r.name_any() == name);
                 // A pod's node affinity can also depend on the other Regions.
-                let others = || self.geography.regions.iter().map(AsRef::as_ref);
+                let others = || self.topology.regions.iter().map(AsRef::as_ref);
                 (
                     name,
-                    region.map(|r| (generation(r.as_ref()), told_by_labels(r, others()))),
+                    region.map(|r| (spec_version(r.as_ref()), told_by_labels(r, others()))),
                     self.by_region.get(name),
                 )
             })
             .collect();
-        let here: Vec<_> = nodes.map(|node| (node, self.by_node.get(node))).collect();
-        let policies: Vec<_> = policies.iter().map(|p| generation(p.as_ref())).collect();
-        hash((namespace, policies, regions, here))
+        let current_nodes: Vec<_> = nodes.map(|node| (node, self.by_node.get(node))).collect();
+        let policies: Vec<_> = policies.iter().map(|p| spec_version(p.as_ref())).collect();
+        hash((namespace, policies, regions, current_nodes))
     }
 }
 
-fn key(object: &impl ResourceExt) -> Option<Key> {
+fn object_key(object: &impl ResourceExt) -> Option<ObjectKey> {
     Some((object.namespace()?, object.name_any()))
 }
 
 /// Returns the fingerprint of each store. Nodes that are related to a store only through a retained
 /// volume are not included.
 #[must_use]
-pub fn marks(geography: &Geography<'_>, stores: &[Arc<PrivacyDataStore>]) -> HashMap<Key, u64> {
-    let surroundings = Surroundings::of(geography);
-    let mark = |store: &PrivacyDataStore| {
-        let named = store.spec.placement().iter().map(|p| p.region.as_str());
+pub fn store_fingerprints(topology: &Topology<'_>, stores: &[Arc<PrivacyDataStore>]) -> HashMap<ObjectKey, u64> {
+    let index = TopologyIndex::new(topology);
+    let fingerprint_of = |store: &PrivacyDataStore| {
+        let region_names = store.spec.placement().iter().map(|p| p.region.as_str());
         let instances = store.status.iter().flat_map(|s| &s.instances);
-        let here = instances.filter_map(|i| i.node.as_deref());
+        let current_nodes = instances.filter_map(|i| i.node.as_deref());
         let policy = &store.spec.residency_policy_ref.name;
-        let key = key(store)?;
-        let mark = surroundings.mark(&key.0, policy, named.collect(), here);
-        Some((key, mark))
+        let key = object_key(store)?;
+        let fingerprint_of = index.fingerprint(&key.0, policy, region_names.collect(), current_nodes);
+        Some((key, fingerprint_of))
     };
-    stores.iter().filter_map(|s| mark(s)).collect()
+    stores.iter().filter_map(|s| fingerprint_of(s)).collect()
 }
 
 /// Returns the fingerprint of each workflow, which covers the topology and the stores that the
 /// workflow references.
 #[must_use]
-pub fn workflow_marks(
-    geography: &Geography<'_>,
+pub fn workflow_fingerprints(
+    topology_fingerprint: &Topology<'_>,
     workflows: &[Arc<RightsWorkflow>],
     stores: &[Arc<PrivacyDataStore>],
-) -> HashMap<Key, u64> {
-    let surroundings = Surroundings::of(geography);
-    let stores: HashMap<Key, u64> = stores
+) -> HashMap<ObjectKey, u64> {
+    let index = TopologyIndex::new(topology_fingerprint);
+    let stores: HashMap<ObjectKey, u64> = stores
         .iter()
-        .filter_map(|s| Some((key(s.as_ref())?, store_facts(s))))
+        .filter_map(|s| Some((object_key(s.as_ref())?, hash_store_for_workflows(s))))
         .collect();
-    let mark = |workflow: &RightsWorkflow| {
+    let fingerprint = |workflow: &RightsWorkflow| {
         let spec = &workflow.spec;
-        let named = spec.workers.pools.iter().map(|p| p.region.as_str());
-        let key = key(workflow)?;
+        let references = spec.workers.pools.iter().map(|p| p.region.as_str());
+        let key = object_key(workflow)?;
         // Workflow pods run only in permitted regions, which the policy already names.
-        let geography = surroundings.mark(
+        let topology_fingerprint = index.fingerprint(
             &key.0,
             &spec.residency_policy_ref.name,
-            named.collect(),
+            references.collect(),
             std::iter::empty(),
         );
         let targets = spec.targets.iter().filter_map(|t| t.postgresql.as_ref());
-        let named = targets.filter_map(|t| t.store_ref.as_ref());
+        let references = targets.filter_map(|t| t.store_ref.as_ref());
         let stores: Vec<_> = std::iter::once(&spec.ledger_ref)
-            .chain(named)
+            .chain(references)
             .map(|r| stores.get(&(key.0.clone(), r.name.clone())))
             .collect();
-        let mark = hash((geography, stores));
-        Some((key, mark))
+        let fingerprint = hash((topology_fingerprint, stores));
+        Some((key, fingerprint))
     };
-    workflows.iter().filter_map(|w| mark(w)).collect()
+    workflows.iter().filter_map(|w| fingerprint(w)).collect()
 }
 
 /// Hashes the parts of a store that affect the workflows that reference it.
-fn store_facts(store: &PrivacyDataStore) -> u64 {
+fn hash_store_for_workflows(store: &PrivacyDataStore) -> u64 {
     let status = store.status.as_ref();
     let mut instances: Vec<_> = status
         .iter()
@@ -191,46 +191,46 @@ fn store_facts(store: &PrivacyDataStore) -> u64 {
         .map(|i| (&i.name, &i.trusts, &i.signed_by, &i.rights_troubles))
         .collect();
     instances.sort();
-    let mut rights: Vec<_> = status.iter().flat_map(|s| &s.rights).collect();
-    rights.sort_by(|a, b| a.workflow.cmp(&b.workflow));
-    hash((generation(store), instances, rights))
+    let mut grants: Vec<_> = status.iter().flat_map(|s| &s.rights).collect();
+    grants.sort_by(|a, b| a.workflow.cmp(&b.workflow));
+    hash((spec_version(store), instances, grants))
 }
 
 /// Returns the keys whose fingerprint is new or has changed.
 #[must_use]
-pub fn concerned(before: &HashMap<Key, u64>, now: &HashMap<Key, u64>) -> Vec<Key> {
-    now.iter()
-        .filter(|(key, mark)| before.get(*key) != Some(mark))
+pub fn changed_keys(previous: &HashMap<ObjectKey, u64>, current: &HashMap<ObjectKey, u64>) -> Vec<ObjectKey> {
+    current.iter()
+        .filter(|(key, fingerprint)| previous.get(*key) != Some(fingerprint))
         .map(|(key, _)| key.clone())
         .collect()
 }
 
 /// Returns a stream that yields, for each item of `changes`, the objects whose fingerprint has
 /// changed. The first item yields all objects.
-pub fn stream<K>(
+pub fn changed_objects<K>(
     ctx: Arc<Context>,
-    references: Arc<References>,
+    references: Arc<ReferenceCaches>,
     changes: impl Stream<Item = ()> + Send + 'static,
-    marks: impl Fn(&Geography<'_>, &References) -> HashMap<Key, u64> + Send + 'static,
+    fingerprints: impl Fn(&Topology<'_>, &ReferenceCaches) -> HashMap<ObjectKey, u64> + Send + 'static,
 ) -> impl Stream<Item = ObjectRef<DeserializeGuard<K>>> + Send + 'static
 where
     K: Resource<DynamicType = ()> + Send + 'static,
 {
-    let mut known = HashMap::new();
+    let mut previous = HashMap::new();
     changes.flat_map(move |()| {
-        let now = marks(
-            &Geography {
+        let current = fingerprints(
+            &Topology {
                 regions: &ctx.regions.state(),
                 policies: &ctx.policies.state(),
                 nodes: &ctx.node_facts(),
-                namespaces: &references.namespaces(),
+                namespaces: &references.namespace_labels(),
             },
             &references,
         );
-        let all = concerned(&known, &now);
-        known = now;
+        let changed = changed_keys(&previous, &current);
+        previous = current;
         futures::stream::iter(
-            all.into_iter()
+            changed.into_iter()
                 .map(|(ns, name)| ObjectRef::new(&name).within(&ns)),
         )
     })
@@ -269,7 +269,7 @@ mod tests {
         }
     }
 
-    fn store(name: &str, region: &str, on: &str) -> Arc<PrivacyDataStore> {
+    fn store(name: &str, region: &str, node_name: &str) -> Arc<PrivacyDataStore> {
         let object = json!({
             "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore",
             "metadata": { "name": name, "namespace": "ns" },
@@ -277,7 +277,7 @@ mod tests {
                 "residencyPolicyRef": { "name": region },
                 "placement": [{ "region": region, "instances": 1 }], "storage": { "size": "1Gi" },
             },
-            "status": { "instances": [{ "name": format!("{name}-1"), "node": on }] },
+            "status": { "instances": [{ "name": format!("{name}-1"), "node": node_name }] },
         });
         Arc::new(serde_json::from_value(object).unwrap())
     }
@@ -292,7 +292,7 @@ mod tests {
 
     /// Returns the stores affected by `change`. The fixture has a store in the west (`w`), one in
     /// the east (`e`), and a western store whose instance runs in the north (`n`).
-    fn concerned_by(
+    fn affected_by(
         change: impl FnOnce(&mut Vec<NodeFacts>, &mut Vec<Arc<Region>>),
     ) -> Vec<String> {
         let stores = [
@@ -309,9 +309,9 @@ mod tests {
         ];
         let mut regions = vec![region("west"), region("east"), region("north")];
         let namespaces = BTreeMap::new();
-        let of = |nodes: &[NodeFacts], regions: &[Arc<Region>]| {
-            marks(
-                &Geography {
+        let fingerprints = |nodes: &[NodeFacts], regions: &[Arc<Region>]| {
+            store_fingerprints(
+                &Topology {
                     regions,
                     policies: &policies,
                     nodes,
@@ -320,121 +320,121 @@ mod tests {
                 &stores,
             )
         };
-        let before = of(&nodes, &regions);
+        let before = fingerprints(&nodes, &regions);
         change(&mut nodes, &mut regions);
-        let all = concerned(&before, &of(&nodes, &regions));
-        let mut names: Vec<String> = all.into_iter().map(|(_, name)| name).collect();
+        let changed = changed_keys(&before, &fingerprints(&nodes, &regions));
+        let mut names: Vec<String> = changed.into_iter().map(|(_, name)| name).collect();
         names.sort();
         names
     }
 
     #[test]
-    fn a_node_concerns_the_stores_of_its_region_and_those_that_are_on_it() {
+    fn node_change_affects_stores_in_its_region_or_on_the_node() {
         let none: [&str; 0] = [];
-        assert_eq!(concerned_by(|_, _| ()), none);
-        assert_eq!(concerned_by(|nodes, _| nodes.reverse()), none);
-        assert_eq!(concerned_by(|nodes, _| nodes[1].usable = false), ["e"]);
-        assert_eq!(concerned_by(|nodes, _| drop(nodes.remove(0))), ["n", "w"]);
+        assert_eq!(affected_by(|_, _| ()), none);
+        assert_eq!(affected_by(|nodes, _| nodes.reverse()), none);
+        assert_eq!(affected_by(|nodes, _| nodes[1].usable = false), ["e"]);
+        assert_eq!(affected_by(|nodes, _| drop(nodes.remove(0))), ["n", "w"]);
         assert_eq!(
-            concerned_by(|nodes, _| nodes.push(node("w2", "west"))),
+            affected_by(|nodes, _| nodes.push(node("w2", "west"))),
             ["n", "w"]
         );
         // No policy permits the north, but one instance runs there.
-        assert_eq!(concerned_by(|nodes, _| nodes[2].usable = false), ["n"]);
-        assert_eq!(concerned_by(|nodes, _| nodes[3].usable = false), none);
+        assert_eq!(affected_by(|nodes, _| nodes[2].usable = false), ["n"]);
+        assert_eq!(affected_by(|nodes, _| nodes[3].usable = false), none);
         // A node moves into the east, and a node moves out of it.
         assert_eq!(
-            concerned_by(|nodes, _| nodes[3] = node("n2", "east")),
+            affected_by(|nodes, _| nodes[3] = node("n2", "east")),
             ["e"]
         );
         assert_eq!(
-            concerned_by(|nodes, _| nodes[1] = node("e1", "north")),
+            affected_by(|nodes, _| nodes[1] = node("e1", "north")),
             ["e"]
         );
     }
 
     #[test]
-    fn a_stamp_that_stays_behind_concerns_the_region_whose_it_is() {
-        let stamped = |node: &mut NodeFacts, stamp: Option<&str>| match stamp {
-            Some(stamp) => drop(node.labels.insert(labels::NODE_REGION.into(), stamp.into())),
+    fn stale_region_label_affects_stores_of_that_region() {
+        let set_region_label = |node: &mut NodeFacts, label: Option<&str>| match label {
+            Some(label) => drop(node.labels.insert(labels::NODE_REGION.into(), label.into())),
             None => drop(node.labels.remove(labels::NODE_REGION)),
         };
-        assert_eq!(concerned_by(|n, _| stamped(&mut n[3], Some("east"))), ["e"]);
-        assert_eq!(concerned_by(|n, _| stamped(&mut n[3], None)), [""; 0]);
+        assert_eq!(affected_by(|n, _| set_region_label(&mut n[3], Some("east"))), ["e"]);
+        assert_eq!(affected_by(|n, _| set_region_label(&mut n[3], None)), [""; 0]);
     }
 
     #[test]
-    fn a_region_is_named_by_its_jurisdictions_too() {
-        let mut named = (*policy("none")).clone();
-        named.spec.permits[0].jurisdictions = vec!["US".into()];
-        let policies = [Arc::new(named)];
+    fn region_permitted_by_jurisdiction_affects_store() {
+        let mut us_policy = (*policy("none")).clone();
+        us_policy.spec.permits[0].jurisdictions = vec!["US".into()];
+        let policies = [Arc::new(us_policy)];
         let stores = [store("s", "none", "x")];
-        let of = |regions: &[Arc<Region>], nodes: &[NodeFacts]| {
-            let geography = Geography {
+        let fingerprints = |regions: &[Arc<Region>], nodes: &[NodeFacts]| {
+            let topology = Topology {
                 regions,
                 policies: &policies,
                 nodes,
                 namespaces: &BTreeMap::new(),
             };
-            marks(&geography, &stores)
+            store_fingerprints(&topology, &stores)
         };
         let mut west = (*region("west")).clone();
-        let plain = of(&[Arc::new(west.clone())], &[]);
-        assert_eq!(concerned(&plain, &of(&[], &[])), [], "the policy does not reference the Region");
+        let plain = fingerprints(&[Arc::new(west.clone())], &[]);
+        assert_eq!(changed_keys(&plain, &fingerprints(&[], &[])), [], "the policy does not reference the Region");
         west.spec.jurisdictions = vec!["US".into()];
-        let listed = of(&[Arc::new(west.clone())], &[]);
-        assert_eq!(concerned(&plain, &listed).len(), 1);
-        let filled = of(&[Arc::new(west)], &[node("w1", "west")]);
-        assert_eq!(concerned(&listed, &filled).len(), 1);
+        let listed = fingerprints(&[Arc::new(west.clone())], &[]);
+        assert_eq!(changed_keys(&plain, &listed).len(), 1);
+        let with_node = fingerprints(&[Arc::new(west)], &[node("w1", "west")]);
+        assert_eq!(changed_keys(&listed, &with_node).len(), 1);
     }
 
     #[test]
-    fn a_region_concerns_those_who_name_it_and_those_whose_nodes_it_claims() {
-        let twin = |of: &str| {
-            let mut twin = (*region(of)).clone();
-            twin.metadata.name = Some("twin".into());
-            Arc::new(twin)
+    fn region_change_affects_stores_that_name_it_or_use_its_nodes() {
+        let duplicate = |name: &str| {
+            let mut duplicate = (*region(name)).clone();
+            duplicate.metadata.name = Some("twin".into());
+            Arc::new(duplicate)
         };
-        assert_eq!(concerned_by(|_, regions| regions.push(twin("east"))), ["e"]);
+        assert_eq!(affected_by(|_, regions| regions.push(duplicate("east"))), ["e"]);
         assert_eq!(
-            concerned_by(|_, regions| regions.push(twin("north"))),
+            affected_by(|_, regions| regions.push(duplicate("north"))),
             ["n"]
         );
-        assert_eq!(concerned_by(|_, r| drop(r.remove(1))), ["e"]);
+        assert_eq!(affected_by(|_, r| drop(r.remove(1))), ["e"]);
         let changed = |r: &mut Vec<Arc<Region>>, n: usize| {
             let mut region = (*r[n]).clone();
             region.metadata.generation = Some(2);
             r[n] = Arc::new(region);
         };
-        assert_eq!(concerned_by(|_, r| changed(r, 0)), ["n", "w"]);
-        assert_eq!(concerned_by(|_, r| changed(r, 2)), [""; 0]);
+        assert_eq!(affected_by(|_, r| changed(r, 0)), ["n", "w"]);
+        assert_eq!(affected_by(|_, r| changed(r, 2)), [""; 0]);
     }
 
     #[test]
-    fn a_policy_concerns_who_names_it_and_whose_namespace_does() {
+    fn policy_change_affects_stores_and_namespaces_that_name_it() {
         let stores = [store("w", "west", "w1"), store("e", "east", "e1")];
         let mut policies = vec![policy("west"), policy("east"), policy("ceiling")];
-        let of = |policies: &[Arc<ResidencyPolicy>], ceiling: Option<&str>| {
+        let fingerprints = |policies: &[Arc<ResidencyPolicy>], namespace_policy: Option<&str>| {
             let labels = |c: &str| [(labels::RESIDENCY.to_owned(), c.to_owned())].into();
-            let namespaces = ceiling.map(|c| ("ns".to_owned(), labels(c)));
-            let geography = Geography {
+            let namespaces = namespace_policy.map(|c| ("ns".to_owned(), labels(c)));
+            let topology = Topology {
                 regions: &[],
                 policies,
                 nodes: &[],
                 namespaces: &namespaces.into_iter().collect(),
             };
-            marks(&geography, &stores)
+            store_fingerprints(&topology, &stores)
         };
-        let (free, under) = (of(&policies, None), of(&policies, Some("ceiling")));
-        assert_eq!(concerned(&free, &under).len(), 2);
+        let (unrestricted, restricted) = (fingerprints(&policies, None), fingerprints(&policies, Some("ceiling")));
+        assert_eq!(changed_keys(&unrestricted, &restricted).len(), 2);
         let mut other = (*policies[2]).clone();
         other.metadata.generation = Some(2);
         policies[2] = Arc::new(other);
-        assert_eq!(concerned(&free, &of(&policies, None)), []);
-        assert_eq!(concerned(&under, &of(&policies, Some("ceiling"))).len(), 2);
+        assert_eq!(changed_keys(&unrestricted, &fingerprints(&policies, None)), []);
+        assert_eq!(changed_keys(&restricted, &fingerprints(&policies, Some("ceiling"))).len(), 2);
         policies.remove(1);
-        let gone = concerned(&free, &of(&policies, None));
-        assert_eq!(gone, [("ns".to_owned(), "e".to_owned())]);
-        assert_eq!(concerned(&HashMap::new(), &free).len(), 2);
+        let changed = changed_keys(&unrestricted, &fingerprints(&policies, None));
+        assert_eq!(changed, [("ns".to_owned(), "e".to_owned())]);
+        assert_eq!(changed_keys(&HashMap::new(), &unrestricted).len(), 2);
     }
 }

@@ -10,18 +10,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use kube::ResourceExt;
 use std::sync::Arc;
 
-use super::plan::ClusterSeen;
+use super::plan::ClusterSnapshot;
 use domicile_api::region::RegionCopies;
 use domicile_api::residency_policy::{Data, PolicyCopies};
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, labels};
 use domicile_rules::residency::{NodeFacts, has_prefix, locate};
 
 /// The maximum number of stores listed by name. The rest are only counted.
-const NAMED: usize = 10;
-const LABELS: usize = 64;
-const NEEDS: usize = 16;
+const MAX_STORE_NAMES: usize = 10;
+const MAX_NODE_LABELS: usize = 64;
+const MAX_JURISDICTION_LISTS: usize = 16;
 /// The maximum number of (data kind, region) groups in a policy's status.
-const KINDS: usize = 128;
+const MAX_COPY_GROUPS: usize = 128;
 
 /// One data copy of a store.
 #[derive(Clone, Debug)]
@@ -37,29 +37,29 @@ struct StoreCopy<'a> {
 
 /// All data copies whose Region is known.
 #[derive(Clone, Debug)]
-pub struct Copies<'a>(Vec<StoreCopy<'a>>);
+pub struct DataCopies<'a>(Vec<StoreCopy<'a>>);
 
-impl<'a> Copies<'a> {
+impl<'a> DataCopies<'a> {
     #[must_use]
-    pub fn of(seen: &'a ClusterSeen) -> Self {
+    pub fn from_snapshot(snapshot: &'a ClusterSnapshot) -> Self {
         let mut located: BTreeMap<&str, Option<(String, &NodeFacts)>> = BTreeMap::new();
         let nodes: BTreeMap<&str, &NodeFacts> =
-            seen.nodes.iter().map(|n| (n.name.as_str(), n)).collect();
-        let mut all = Vec::new();
-        for store in &seen.stores {
+            snapshot.nodes.iter().map(|n| (n.name.as_str(), n)).collect();
+        let mut copies = Vec::new();
+        for store in &snapshot.stores {
             let namespace = store.namespace().unwrap_or_default();
             let policies = [
                 Some(store.spec.residency_policy_ref.name.as_str()),
-                seen.ceilings.get(&namespace).map(String::as_str),
+                snapshot.namespace_policies.get(&namespace).map(String::as_str),
             ];
-            for (data, on) in instances(store) {
-                let place = located.entry(on).or_insert_with(|| {
-                    let node = *nodes.get(on)?;
-                    let region = locate(node, seen.regions.iter().map(AsRef::as_ref));
+            for (data, node_name) in instance_locations(store) {
+                let location = located.entry(node_name).or_insert_with(|| {
+                    let node = *nodes.get(node_name)?;
+                    let region = locate(node, snapshot.regions.iter().map(AsRef::as_ref));
                     Some((region.region()?.to_owned(), node))
                 });
-                if let Some((region, node)) = place.clone() {
-                    all.push(StoreCopy {
+                if let Some((region, node)) = location.clone() {
+                    copies.push(StoreCopy {
                         store: format!("{namespace}/{}", store.name_any()),
                         data,
                         region,
@@ -69,54 +69,54 @@ impl<'a> Copies<'a> {
                 }
             }
         }
-        Self(all)
+        Self(copies)
     }
 
     /// Summarizes the copies in a Region. Returns `None` if there are none.
     #[must_use]
-    pub fn in_region(&self, region: &Region, seen: &ClusterSeen) -> Option<RegionCopies> {
+    pub fn in_region(&self, region: &Region, snapshot: &ClusterSnapshot) -> Option<RegionCopies> {
         let name = region.name_any();
-        let here: Vec<&StoreCopy<'_>> = self.0.iter().filter(|c| c.region == name).collect();
-        if here.is_empty() {
+        let copies: Vec<&StoreCopy<'_>> = self.0.iter().filter(|c| c.region == name).collect();
+        if copies.is_empty() {
             return None;
         }
-        let (stores, names) = named(here.iter().map(|c| c.store.as_str()));
-        let nodes: Vec<&NodeFacts> = here.iter().map(|c| c.node).collect();
+        let (stores, names) = count_and_names(copies.iter().map(|c| c.store.as_str()));
+        let nodes: Vec<&NodeFacts> = copies.iter().map(|c| c.node).collect();
         let zones: BTreeSet<&String> = nodes
             .iter()
             .filter_map(|n| n.labels.get(labels::NODE_ZONE))
             .collect();
-        let needs: BTreeSet<Vec<String>> = here
+        let permitted_by: BTreeSet<Vec<String>> = copies
             .iter()
-            .flat_map(|copy| needs(copy, region, seen))
+            .flat_map(|copy| required_jurisdictions(copy, region, snapshot))
             .collect();
         Some(RegionCopies {
             stores,
             names,
-            node_labels: common_labels(&seen.regions, &nodes),
+            node_labels: common_labels(&snapshot.regions, &nodes),
             zones: zones.into_iter().take(64).cloned().collect(),
-            provider_id_prefix: common_prefix(&nodes),
-            permitted_by: needs.into_iter().take(NEEDS).collect(),
+            provider_id_prefix: common_provider_id_prefix(&nodes),
+            permitted_by: permitted_by.into_iter().take(MAX_JURISDICTION_LISTS).collect(),
         })
     }
 
     /// Summarizes the copies that a policy governs, grouped by data kind and region.
     #[must_use]
-    pub fn under_policy(&self, policy: &str, seen: &ClusterSeen) -> Vec<PolicyCopies> {
-        let mut kinds: BTreeMap<(Data, &str), Vec<&str>> = BTreeMap::new();
+    pub fn under_policy(&self, policy: &str, snapshot: &ClusterSnapshot) -> Vec<PolicyCopies> {
+        let mut groups: BTreeMap<(Data, &str), Vec<&str>> = BTreeMap::new();
         for copy in self.0.iter().filter(|c| c.policies.contains(&Some(policy))) {
-            let kind = kinds.entry((copy.data, copy.region.as_str())).or_default();
-            kind.push(&copy.store);
+            let group = groups.entry((copy.data, copy.region.as_str())).or_default();
+            group.push(&copy.store);
         }
         let jurisdictions = |region: &str| {
-            let found = seen.regions.iter().find(|r| r.name_any() == region);
+            let found = snapshot.regions.iter().find(|r| r.name_any() == region);
             found.map_or_else(Vec::new, |r| r.spec.jurisdictions.clone())
         };
-        kinds
+        groups
             .into_iter()
-            .take(KINDS)
-            .map(|((data, region), all)| {
-                let (stores, names) = named(all.into_iter());
+            .take(MAX_COPY_GROUPS)
+            .map(|((data, region), store_names)| {
+                let (stores, names) = count_and_names(store_names.into_iter());
                 PolicyCopies {
                     data,
                     region: region.to_owned(),
@@ -130,45 +130,45 @@ impl<'a> Copies<'a> {
 }
 
 /// Returns the data kind and the node of each scheduled instance of a store.
-fn instances(store: &PrivacyDataStore) -> impl Iterator<Item = (Data, &str)> {
+fn instance_locations(store: &PrivacyDataStore) -> impl Iterator<Item = (Data, &str)> {
     let status = store.status.as_ref();
     let primary = status.and_then(|s| s.primary.as_deref());
     let total: i32 = store.spec.instances_everywhere();
-    let all = status.into_iter().flat_map(|s| &s.instances);
-    all.filter_map(move |instance| {
+    let instances = status.into_iter().flat_map(|s| &s.instances);
+    instances.filter_map(move |instance| {
         // In a single-instance store, an instance other than the primary is a standby that is being
         // removed.
-        let leads = primary.map_or(total <= 1, |name| name == instance.name);
-        let data = if leads { Data::Primary } else { Data::Standby };
+        let is_primary = primary.map_or(total <= 1, |name| name == instance.name);
+        let data = if is_primary { Data::Primary } else { Data::Standby };
         Some((data, instance.node.as_deref()?))
     })
 }
 
 /// Returns the number of distinct stores and the first [`MAX_STORE_NAMES`] names.
-fn named<'a>(stores: impl Iterator<Item = &'a str>) -> (i32, Vec<String>) {
-    let all: BTreeSet<&str> = stores.collect();
-    let count = i32::try_from(all.len()).unwrap_or(i32::MAX);
-    let first = all.into_iter().take(NAMED).map(str::to_owned).collect();
+fn count_and_names<'a>(stores: impl Iterator<Item = &'a str>) -> (i32, Vec<String>) {
+    let distinct: BTreeSet<&str> = stores.collect();
+    let count = i32::try_from(distinct.len()).unwrap_or(i32::MAX);
+    let first = distinct.into_iter().take(MAX_STORE_NAMES).map(str::to_owned).collect();
     (count, first)
 }
 
 /// Returns, for each policy that permits the copy only by jurisdiction, the Region's matching
 /// jurisdictions. The Region must keep at least one from each list.
-fn needs(copy: &StoreCopy<'_>, region: &Region, seen: &ClusterSeen) -> Vec<Vec<String>> {
-    let of = |name: &str| seen.policies.iter().find(|p| p.name_any() == name);
-    let need = |policy: &ResidencyPolicy| {
+fn required_jurisdictions(copy: &StoreCopy<'_>, region: &Region, snapshot: &ClusterSnapshot) -> Vec<Vec<String>> {
+    let find_policy = |name: &str| snapshot.policies.iter().find(|p| p.name_any() == name);
+    let required_by = |policy: &ResidencyPolicy| {
         let mut permits = policy.spec.permits.iter();
         let permit = permits.find(|p| p.data == copy.data)?;
-        let own = region.spec.jurisdictions.iter();
-        let mut all: Vec<String> = own
+        let jurisdictions = region.spec.jurisdictions.iter();
+        let mut matching: Vec<String> = jurisdictions
             .filter(|j| permit.jurisdictions.contains(j))
             .cloned()
             .collect();
-        all.sort();
-        (!permit.regions.contains(&copy.region) && !all.is_empty()).then_some(all)
+        matching.sort();
+        (!permit.regions.contains(&copy.region) && !matching.is_empty()).then_some(matching)
     };
-    let policies = copy.policies.into_iter().flatten().filter_map(of);
-    policies.filter_map(|policy| need(policy)).collect()
+    let policies = copy.policies.into_iter().flatten().filter_map(find_policy);
+    policies.filter_map(|policy| required_by(policy)).collect()
 }
 
 /// Returns the labels that all nodes share. Labels that a Region selects on, or is likely to, come
@@ -181,23 +181,23 @@ fn common_labels(regions: &[Arc<Region>], nodes: &[&NodeFacts]) -> BTreeMap<Stri
     let common = first.labels.iter().filter(|(key, value)| {
         *key != labels::NODE_REGION && others.iter().all(|n| n.labels.get(*key) == Some(*value))
     });
-    let (witnesses, rest): (Vec<_>, Vec<_>) = common.partition(|(key, _)| {
-        let named = |r: &Arc<Region>| {
+    let (location_labels, rest): (Vec<_>, Vec<_>) = common.partition(|(key, _)| {
+        let selects_on_key = |r: &Arc<Region>| {
             let nodes = &r.spec.nodes;
             nodes.labels.contains_key(*key) || nodes.except_labels.contains_key(*key)
         };
-        key.starts_with("topology.kubernetes.io/") || regions.iter().any(named)
+        key.starts_with("topology.kubernetes.io/") || regions.iter().any(selects_on_key)
     });
-    witnesses
+    location_labels
         .into_iter()
         .chain(rest)
-        .take(LABELS)
+        .take(MAX_NODE_LABELS)
         .map(|(k, v)| (k.clone(), v.clone()))
         .collect()
 }
 
 /// Returns the longest provider ID prefix that matches all nodes.
-fn common_prefix(nodes: &[&NodeFacts]) -> Option<String> {
+fn common_provider_id_prefix(nodes: &[&NodeFacts]) -> Option<String> {
     let ids: Option<Vec<&str>> = nodes.iter().map(|n| n.provider_id.as_deref()).collect();
     let ids = ids?;
     let first = ids.first()?;
@@ -245,7 +245,7 @@ mod tests {
         Arc::new(store)
     }
 
-    fn world() -> ClusterSeen {
+    fn cluster_snapshot() -> ClusterSnapshot {
         let region = |name: &str, label: &str| {
             let nodes = json!({ "labels": { "region": label } });
             let spec = json!({ "jurisdictions": ["US", "US-OR"], "nodes": nodes });
@@ -255,7 +255,7 @@ mod tests {
             { "data": "Primary", "regions": ["west"] }, { "data": "Standby", "jurisdictions": ["US", "DE"] },
         ]);
         let records = object("ResidencyPolicy", "records", &json!({ "permits": permits }));
-        ClusterSeen {
+        ClusterSnapshot {
             regions: vec![region("west", "w"), region("east", "e")],
             policies: vec![Arc::new(records)],
             nodes: vec![
@@ -264,15 +264,15 @@ mod tests {
                 node("w3", "c", "aws:///us-west-21/i-3"),
             ],
             stores: vec![store("one", "w1", "w2"), store("two", "w2", "gone")],
-            ..ClusterSeen::default()
+            ..ClusterSnapshot::default()
         }
     }
 
     #[test]
-    fn a_region_says_who_is_there_and_what_their_nodes_have_in_common() {
-        let mut seen = world();
-        let of = |seen: &ClusterSeen, n: usize| Copies::of(seen).in_region(&seen.regions[n], seen);
-        let west = of(&seen, 0).unwrap();
+    fn region_summary_lists_stores_and_common_node_properties() {
+        let mut snapshot = cluster_snapshot();
+        let summarize = |snapshot: &ClusterSnapshot, n: usize| DataCopies::from_snapshot(snapshot).in_region(&snapshot.regions[n], snapshot);
+        let west = summarize(&snapshot, 0).unwrap();
         assert_eq!(
             (west.stores, west.names),
             (2, vec!["ns/one".to_owned(), "ns/two".to_owned()])
@@ -284,44 +284,44 @@ mod tests {
         assert_eq!(west.zones, ["a", "b"]);
         assert_eq!(west.provider_id_prefix.as_deref(), Some("aws:///us-west-2"));
         assert_eq!(west.permitted_by, [["US".to_owned()]]);
-        assert_eq!(of(&seen, 1), None);
+        assert_eq!(summarize(&snapshot, 1), None);
         // A prefix must not end in the middle of a number.
-        seen.stores.push(store("three", "w3", "w3"));
-        let prefix = of(&seen, 0).unwrap().provider_id_prefix;
+        snapshot.stores.push(store("three", "w3", "w3"));
+        let prefix = summarize(&snapshot, 0).unwrap().provider_id_prefix;
         assert_eq!(prefix.as_deref(), Some("aws:///us-west-"));
-        seen.nodes[0].provider_id = None;
-        assert_eq!(of(&seen, 0).unwrap().provider_id_prefix, None);
+        snapshot.nodes[0].provider_id = None;
+        assert_eq!(summarize(&snapshot, 0).unwrap().provider_id_prefix, None);
     }
 
     #[test]
-    fn a_policy_says_whose_copies_of_which_kind_are_where() {
-        let mut seen = world();
-        seen.ceilings = [("ns".to_owned(), "above".to_owned())].into();
-        let copies = Copies::of(&seen);
-        let told = copies.under_policy("records", &seen);
-        let brief: Vec<_> = told
+    fn policy_summary_groups_copies_by_data_kind_and_region() {
+        let mut snapshot = cluster_snapshot();
+        snapshot.namespace_policies = [("ns".to_owned(), "above".to_owned())].into();
+        let copies = DataCopies::from_snapshot(&snapshot);
+        let summary = copies.under_policy("records", &snapshot);
+        let rows: Vec<_> = summary
             .iter()
             .map(|c| (c.data, c.region.as_str(), c.names.join(" ")))
             .collect();
         assert_eq!(
-            brief,
+            rows,
             [
                 (Data::Primary, "west", "ns/one ns/two".to_owned()),
                 (Data::Standby, "west", "ns/one".to_owned()),
             ]
         );
-        assert_eq!(told[0].jurisdictions, ["US", "US-OR"]);
-        assert_eq!(copies.under_policy("above", &seen), told);
-        assert_eq!(copies.under_policy("another", &seen), []);
+        assert_eq!(summary[0].jurisdictions, ["US", "US-OR"]);
+        assert_eq!(copies.under_policy("above", &snapshot), summary);
+        assert_eq!(copies.under_policy("another", &snapshot), []);
     }
 
     #[test]
-    fn however_many_stores_there_are_ten_are_named() {
-        let mut seen = world();
-        seen.stores = (0..200)
+    fn summary_names_at_most_ten_stores() {
+        let mut snapshot = cluster_snapshot();
+        snapshot.stores = (0..200)
             .map(|n| store(&format!("s{n}"), "w1", "w2"))
             .collect();
-        let west = Copies::of(&seen).in_region(&seen.regions[0], &seen);
+        let west = DataCopies::from_snapshot(&snapshot).in_region(&snapshot.regions[0], &snapshot);
         let west = west.unwrap();
         assert_eq!((west.stores, west.names.len()), (200, 10));
     }

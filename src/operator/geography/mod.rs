@@ -28,19 +28,19 @@ use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::common::context::{Context, Triggers, bounded, node_facts};
-use super::store::elsewhere::look_from_here;
+use super::common::context::{Context, ReconcileTrigger, call_api, node_facts};
+use super::store::elsewhere::select_local_cluster;
 use domicile_api::{
     GROUP, PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, VERSION, labels, names,
 };
 
 /// Watches are reopened after this time, which detects dead connections.
-const WATCH_SECONDS: u32 = 60;
+const WATCH_TIMEOUT_SECS: u32 = 60;
 /// The delay that batches a burst of changes into one reconciliation.
 const DEBOUNCE: Duration = Duration::from_millis(100);
 
 /// The reflector caches that all controllers share.
-pub struct Caches {
+pub struct TopologyCaches {
     pub regions: Store<Region>,
     pub policies: Store<ResidencyPolicy>,
     pub nodes: Store<Node>,
@@ -52,7 +52,7 @@ pub struct Caches {
     /// them.
     pub namespaces: Store<PartialObjectMeta<Namespace>>,
     /// Domicile's admission policies.
-    pub admission: Store<ValidatingAdmissionPolicy>,
+    pub admission_policies: Store<ValidatingAdmissionPolicy>,
     /// The bindings of `admission_policies`.
     pub bindings: Store<ValidatingAdmissionPolicyBinding>,
 }
@@ -64,39 +64,39 @@ pub struct Caches {
 /// of this cluster in `spec.clusters`.
 ///
 /// Fails if a watch ends before it has synced, which happens only at shutdown.
-pub async fn start(
+pub async fn start_watches(
     client: &Client,
     cluster: &str,
-    changed: &Triggers,
-    counted: &Triggers,
-) -> anyhow::Result<Caches> {
-    let config = || watcher::Config::default().timeout(WATCH_SECONDS);
-    let regions = keep_if_changed(
-        guarded(Api::all(client.clone()), config()),
-        generation::<Region>,
-        &[changed],
-        &[counted],
+    placement_changed: &ReconcileTrigger,
+    references_changed: &ReconcileTrigger,
+) -> anyhow::Result<TopologyCaches> {
+    let config = || watcher::Config::default().timeout(WATCH_TIMEOUT_SECS);
+    let regions = spawn_projected_reflector(
+        watch_guarded(Api::all(client.clone()), config()),
+        spec_version::<Region>,
+        &[placement_changed],
+        &[references_changed],
     );
-    let policies = keep_if_changed(
-        guarded(Api::all(client.clone()), config()),
-        generation::<ResidencyPolicy>,
-        &[changed],
-        &[counted],
+    let policies = spawn_projected_reflector(
+        watch_guarded(Api::all(client.clone()), config()),
+        spec_version::<ResidencyPolicy>,
+        &[placement_changed],
+        &[references_changed],
     );
-    let here = cluster.to_owned();
-    let stores = guarded(
+    let local_cluster = cluster.to_owned();
+    let stores = watch_guarded(
         Api::<DeserializeGuard<PrivacyDataStore>>::all(client.clone()),
         config(),
     );
     let stores = stores.modify(move |store| {
         // The store's own reconciliation reports an invalid cluster list.
-        let _ = look_from_here(&mut store.spec, &here);
+        let _ = select_local_cluster(&mut store.spec, &local_cluster);
     });
-    let stores = keep(stores, [changed, counted]);
-    let workflows = keep(guarded(Api::all(client.clone()), config()), [counted]);
+    let stores = spawn_reflector(stores, [placement_changed, references_changed]);
+    let workflows = spawn_reflector(watch_guarded(Api::all(client.clone()), config()), [references_changed]);
     // Nodes change constantly (heartbeats, images, capacity), so only placement-related changes
     // fire the triggers.
-    let slim = watcher(Api::<Node>::all(client.clone()), config())
+    let node_events = watcher(Api::<Node>::all(client.clone()), config())
         .default_backoff()
         .modify(|node| {
             node.metadata.managed_fields = None;
@@ -104,23 +104,23 @@ pub async fn start(
                 status.images = None;
             }
         });
-    let nodes = keep_if_changed(slim, node_facts, &[changed, counted], &[]);
-    let ceilings = watcher(
+    let nodes = spawn_projected_reflector(node_events, node_facts, &[placement_changed, references_changed], &[]);
+    let namespace_events = watcher(
         Api::<PartialObjectMeta<Namespace>>::all(client.clone()),
         config().labels(labels::RESIDENCY),
     );
-    let namespaces = keep(ceilings.default_backoff(), [changed, counted]);
-    let ours = || config().labels(&format!("{}={}", labels::NAME, labels::NAME_VALUE));
-    let admission = watcher(
+    let namespaces = spawn_reflector(namespace_events.default_backoff(), [placement_changed, references_changed]);
+    let domicile_only = || config().labels(&format!("{}={}", labels::NAME, labels::NAME_VALUE));
+    let admission_policies = watcher(
         Api::<ValidatingAdmissionPolicy>::all(client.clone()),
-        ours(),
+        domicile_only(),
     );
-    let admission = keep(admission.default_backoff(), [counted]);
+    let admission_policies = spawn_reflector(admission_policies.default_backoff(), [references_changed]);
     let bindings = watcher(
         Api::<ValidatingAdmissionPolicyBinding>::all(client.clone()),
-        ours(),
+        domicile_only(),
     );
-    let bindings = keep(bindings.default_backoff(), [counted]);
+    let bindings = spawn_reflector(bindings.default_backoff(), [references_changed]);
     regions.wait_until_ready().await?;
     policies.wait_until_ready().await?;
     stores.wait_until_ready().await?;
@@ -129,21 +129,21 @@ pub async fn start(
     namespaces.wait_until_ready().await?;
     // Do not wait for the admission caches: the operator must also work on API servers that lack
     // these kinds.
-    Ok(Caches {
+    Ok(TopologyCaches {
         regions,
         policies,
         nodes,
         stores,
         workflows,
         namespaces,
-        admission,
+        admission_policies,
         bindings,
     })
 }
 
 /// Watches a kind and treats objects that fail to parse as deleted, so that one bad object cannot
 /// stop the watch.
-fn guarded<K>(
+fn watch_guarded<K>(
     api: Api<DeserializeGuard<K>>,
     config: watcher::Config,
 ) -> impl Stream<Item = watcher::Result<Event<K>>> + Send
@@ -155,28 +155,28 @@ where
 {
     // Keep the last parsable version of each object in order to emit a delete event for it.
     // Otherwise the cache would retain a version that may permit more than the current one.
-    let mut readable: HashMap<Option<String>, K> = HashMap::new();
+    let mut last_parsed: HashMap<Option<String>, K> = HashMap::new();
     watcher(api, config)
         .default_backoff()
         .filter_map(move |event| {
             let event = match event {
                 Err(error) => Some(Err(error)),
                 Ok(Event::Init) => {
-                    readable.clear();
+                    last_parsed.clear();
                     Some(Ok(Event::Init))
                 }
                 Ok(Event::InitDone) => Some(Ok(Event::InitDone)),
-                Ok(Event::InitApply(guard)) => match read(guard, &mut readable) {
+                Ok(Event::InitApply(guard)) => match unwrap_guard(guard, &mut last_parsed) {
                     Ok(object) => Some(Ok(Event::InitApply(object))),
                     // Omit the object from the list that is being rebuilt.
                     Err(_) => None,
                 },
-                Ok(Event::Apply(guard)) => match read(guard, &mut readable) {
+                Ok(Event::Apply(guard)) => match unwrap_guard(guard, &mut last_parsed) {
                     Ok(object) => Some(Ok(Event::Apply(object))),
                     Err(last) => last.map(|last| Ok(Event::Delete(last))),
                 },
                 Ok(Event::Delete(guard)) => {
-                    let last = readable.remove(&guard.meta().name);
+                    let last = last_parsed.remove(&guard.meta().name);
                     guard
                         .0
                         .ok()
@@ -190,46 +190,46 @@ where
 
 /// Returns the parsed object and remembers it. If parsing failed, returns the last parsable version
 /// as the error.
-fn read<K: Resource + Clone>(
+fn unwrap_guard<K: Resource + Clone>(
     guard: DeserializeGuard<K>,
-    readable: &mut HashMap<Option<String>, K>,
+    last_parsed: &mut HashMap<Option<String>, K>,
 ) -> Result<K, Option<K>>
 where
     K::DynamicType: Default,
 {
     match guard.0 {
         Ok(object) => {
-            readable.insert(object.meta().name.clone(), object.clone());
+            last_parsed.insert(object.meta().name.clone(), object.clone());
             Ok(object)
         }
         Err(error) => {
-            let dynamic = K::DynamicType::default();
+            let dynamic_type = K::DynamicType::default();
             tracing::error!(
-                kind = %K::kind(&dynamic),
+                kind = %K::kind(&dynamic_type),
                 object = error.metadata.name.as_deref().unwrap_or_default(),
                 error = %error.error,
                 "failed to parse a Kubernetes object; treating it as deleted"
             );
-            Err(readable.remove(&error.metadata.name))
+            Err(last_parsed.remove(&error.metadata.name))
         }
     }
 }
 
-fn keep<K, const N: usize>(
+fn spawn_reflector<K, const N: usize>(
     events: impl Stream<Item = watcher::Result<Event<K>>> + Send + 'static,
-    triggers: [&Triggers; N],
+    triggers: [&ReconcileTrigger; N],
 ) -> Store<K>
 where
     K: Resource + Clone + Send + Sync + 'static,
     K::DynamicType: Default + Eq + Hash + Clone + Send + Sync,
 {
-    keep_if_changed(events, |_| (), &[], &triggers)
+    spawn_projected_reflector(events, |_| (), &[], &triggers)
 }
 
-async fn follow<K>(
+async fn run_reflector<K>(
     events: impl Stream<Item = watcher::Result<Event<K>>> + Send,
     writer: Writer<K>,
-    mut heard: impl FnMut(&Event<K>) + Send,
+    mut on_event: impl FnMut(&Event<K>) + Send,
 ) where
     K: Resource + Clone + Send + Sync + 'static,
     K::DynamicType: Default + Eq + Hash + Clone + Send + Sync,
@@ -238,7 +238,7 @@ async fn follow<K>(
     pin_mut!(events);
     while let Some(event) = events.next().await {
         match event {
-            Ok(event) => heard(&event),
+            Ok(event) => on_event(&event),
             Err(error) => tracing::warn!(%error, "watch failed; restarting it"),
         }
     }
@@ -246,36 +246,36 @@ async fn follow<K>(
 
 /// Spawns a reflector that fires `on_change` only when the projection of an object changes, and
 /// `on_any_event` for every event outside the initial list.
-fn keep_if_changed<K, F>(
+fn spawn_projected_reflector<K, F>(
     events: impl Stream<Item = watcher::Result<Event<K>>> + Send + 'static,
-    facts: impl Fn(&K) -> F + Send + 'static,
-    affected: &[&Triggers],
-    always: &[&Triggers],
+    project: impl Fn(&K) -> F + Send + 'static,
+    on_change: &[&ReconcileTrigger],
+    on_any_event: &[&ReconcileTrigger],
 ) -> Store<K>
 where
     K: Resource + Clone + Send + Sync + 'static,
     K::DynamicType: Default + Eq + Hash + Clone + Send + Sync,
     F: PartialEq + Clone + Send + 'static,
 {
-    let cloned = |all: &[&Triggers]| all.iter().map(|t| (*t).clone()).collect::<Vec<_>>();
-    let (affected, always) = (cloned(affected), cloned(always));
+    let cloned = |triggers: &[&ReconcileTrigger]| triggers.iter().map(|t| (*t).clone()).collect::<Vec<_>>();
+    let (on_change, on_any_event) = (cloned(on_change), cloned(on_any_event));
     let (store, writer) = reflector::store();
-    let mut known: HashMap<String, F> = HashMap::new();
-    tokio::spawn(follow(events, writer, move |event: &Event<K>| {
-        let news = match event {
+    let mut projections: HashMap<String, F> = HashMap::new();
+    tokio::spawn(run_reflector(events, writer, move |event: &Event<K>| {
+        let changed = match event {
             Event::Apply(object) | Event::InitApply(object) => {
-                let facts = facts(object);
-                known.insert(object.name_any(), facts.clone()) != Some(facts)
+                let project = project(object);
+                projections.insert(object.name_any(), project.clone()) != Some(project)
             }
-            Event::Delete(object) => known.remove(&object.name_any()).is_some(),
+            Event::Delete(object) => projections.remove(&object.name_any()).is_some(),
             Event::InitDone => true,
             Event::Init => false,
         };
-        if news {
-            affected.iter().for_each(Triggers::pull);
+        if changed {
+            on_change.iter().for_each(ReconcileTrigger::notify);
         }
         if !matches!(event, Event::Init | Event::InitApply(_)) {
-            always.iter().for_each(Triggers::pull);
+            on_any_event.iter().for_each(ReconcileTrigger::notify);
         }
     }));
     store
@@ -284,7 +284,7 @@ where
 /// Returns the metadata that identifies a version of an object's spec. The status is excluded
 /// because the operator writes it, and each write would otherwise trigger reconciliation of every
 /// store.
-fn generation<K: Resource>(object: &K) -> (Option<String>, Option<i64>, bool) {
+fn spec_version<K: Resource>(object: &K) -> (Option<String>, Option<i64>, bool) {
     let meta = object.meta();
     (
         meta.uid.clone(),
@@ -294,21 +294,21 @@ fn generation<K: Resource>(object: &K) -> (Option<String>, Option<i64>, bool) {
 }
 
 /// The caches that [`run`] needs in addition to those of the [`Context`].
-pub struct References {
+pub struct ReferenceCaches {
     pub stores: Store<PrivacyDataStore>,
     pub workflows: Store<RightsWorkflow>,
     /// The namespaces that have a namespace policy.
     pub namespaces: Store<PartialObjectMeta<Namespace>>,
     /// Domicile's admission policies.
-    pub admission: Store<ValidatingAdmissionPolicy>,
+    pub admission_policies: Store<ValidatingAdmissionPolicy>,
     /// The bindings of `admission_policies`.
     pub bindings: Store<ValidatingAdmissionPolicyBinding>,
 }
 
-impl References {
+impl ReferenceCaches {
     /// Returns the store that holds a workflow's ledger.
     #[must_use]
-    pub fn ledger_of(&self, workflow: &RightsWorkflow) -> Option<Arc<PrivacyDataStore>> {
+    pub fn ledger_store(&self, workflow: &RightsWorkflow) -> Option<Arc<PrivacyDataStore>> {
         self.stores.find(|store| {
             store.name_any() == workflow.spec.ledger_ref.name
                 && store.namespace() == workflow.namespace()
@@ -317,15 +317,15 @@ impl References {
 
     /// Returns the admission features of the API server, or `None` if they cannot be determined. An
     /// unsynced cache gives `None`, so that an unread binding is not mistaken for a missing one.
-    async fn gate(&self, client: &Client, patience: Duration) -> Option<admission_bindings::Gate> {
-        let filled = async {
-            self.admission.wait_until_ready().await.ok()?;
+    async fn admission_support(&self, client: &Client, sync_timeout: Duration) -> Option<admission_bindings::AdmissionSupport> {
+        let synced = async {
+            self.admission_policies.wait_until_ready().await.ok()?;
             self.bindings.wait_until_ready().await.ok()
         };
-        tokio::time::timeout(patience, filled).await.ok()??;
-        let version = bounded("get the API server version", client.apiserver_version()).await;
+        tokio::time::timeout(sync_timeout, synced).await.ok()??;
+        let version = call_api("get the API server version", client.apiserver_version()).await;
         let version = match version {
-            Ok(info) => admission_bindings::version(&info.major, &info.minor),
+            Ok(info) => admission_bindings::parse_version(&info.major, &info.minor),
             Err(error) => {
                 tracing::warn!(
                     error = format!("{error:#}"),
@@ -334,24 +334,24 @@ impl References {
                 None
             }
         };
-        let there = |name: &str| {
-            let found = self.admission.find(|p| p.name_any() == name);
+        let is_installed = |name: &str| {
+            let found = self.admission_policies.find(|p| p.name_any() == name);
             found.is_some_and(|p| p.metadata.deletion_timestamp.is_none())
         };
-        Some(admission_bindings::Gate {
-            installed: there(admission_bindings::BINDING) && there(admission_bindings::UNKNOWN),
+        Some(admission_bindings::AdmissionSupport {
+            installed: is_installed(admission_bindings::POD_BINDING_POLICY) && is_installed(admission_bindings::UNKNOWN_RESIDENCY_POLICY),
             version: version?,
         })
     }
 
-    fn namespaces(&self) -> BTreeMap<String, BTreeMap<String, String>> {
-        let all = self.namespaces.state();
-        all.iter()
+    fn namespace_labels(&self) -> BTreeMap<String, BTreeMap<String, String>> {
+        let namespaces = self.namespaces.state();
+        namespaces.iter()
             .map(|n| (n.name_any(), n.labels().clone()))
             .collect()
     }
 
-    fn ceilings(&self) -> BTreeMap<String, String> {
+    fn namespace_policies(&self) -> BTreeMap<String, String> {
         self.namespaces
             .state()
             .iter()
@@ -362,56 +362,56 @@ impl References {
 
 /// Reconciles node labels, statuses and admission bindings until the process exits. Runs only on
 /// the leader.
-pub async fn run(ctx: Arc<Context>, references: Arc<References>, triggers: Triggers) {
+pub async fn run(ctx: Arc<Context>, references: Arc<ReferenceCaches>, triggers: ReconcileTrigger) {
     let changes = triggers.stream();
     pin_mut!(changes);
     // Only the first reconciliation waits for the admission caches to sync.
-    let mut patience = Duration::from_secs(2);
+    let mut sync_timeout = Duration::from_secs(2);
     loop {
-        let gate = references.gate(&ctx.client, patience).await;
-        patience = Duration::ZERO;
-        let seen = plan::ClusterSeen {
+        let admission_support = references.admission_support(&ctx.client, sync_timeout).await;
+        sync_timeout = Duration::ZERO;
+        let snapshot = plan::ClusterSnapshot {
             regions: ctx.regions.state(),
             policies: ctx.policies.state(),
             nodes: ctx.node_facts(),
             stores: references.stores.state(),
             workflows: references.workflows.state(),
-            ceilings: references.ceilings(),
-            gate,
+            namespace_policies: references.namespace_policies(),
+            admission_support,
             bindings: references.bindings.state(),
         };
-        let (mut failed, mut unlabelled) = (false, false);
-        for write in plan::plan(&seen, jiff::Timestamp::now()) {
-            let stamps = matches!(
+        let (mut failed, mut labeling_forbidden) = (false, false);
+        for write in plan::plan(&snapshot, jiff::Timestamp::now()) {
+            let sets_label = matches!(
                 write,
-                plan::Write::Stamp {
+                plan::TopologyWrite::LabelNode {
                     region: Some(_),
                     ..
                 }
             );
-            if stamps && unlabelled {
+            if sets_label && labeling_forbidden {
                 continue;
             }
-            if let Err(error) = execute(&ctx.client, &write).await {
+            if let Err(error) = execute_write(&ctx.client, &write).await {
                 // Some clusters forbid labeling nodes. Skip the remaining labels after the first
                 // refusal.
-                unlabelled |= stamps && is_forbidden(&error);
-                failed |= !unlabelled;
+                labeling_forbidden |= sets_label && is_forbidden(&error);
+                failed |= !labeling_forbidden;
                 tracing::warn!(
-                    write = target(&write).as_str(),
+                    write = describe_target(&write).as_str(),
                     error = format!("{error:#}"),
                     "failed to update a Kubernetes object; will retry"
                 );
             }
         }
-        let pause = if failed {
+        let resync_interval = if failed {
             Duration::from_secs(5)
         } else {
             Duration::from_secs(60)
         };
         // Wait for the next change, with a periodic resync as a fallback.
-        let heard = tokio::time::timeout(pause, changes.next()).await;
-        if let Ok(None) = heard {
+        let next_change = tokio::time::timeout(resync_interval, changes.next()).await;
+        if let Ok(None) = next_change {
             return;
         }
         tokio::time::sleep(DEBOUNCE).await;
@@ -419,18 +419,18 @@ pub async fn run(ctx: Arc<Context>, references: Arc<References>, triggers: Trigg
 }
 
 /// Returns the kind and name of the object that a write changes, for logging.
-fn target(write: &plan::Write) -> String {
+fn describe_target(write: &plan::TopologyWrite) -> String {
     let binding = "ValidatingAdmissionPolicyBinding";
     match write {
-        plan::Write::Stamp { node, .. } => format!("Node {node}"),
-        plan::Write::Region(name, _) => format!("Region {name}"),
-        plan::Write::Policy(name, _) => format!("ResidencyPolicy {name}"),
-        plan::Write::Bind(object) => format!("{binding} {}", object.name_any()),
-        plan::Write::Unbind { name, .. } => format!("{binding} {name}"),
+        plan::TopologyWrite::LabelNode { node, .. } => format!("Node {node}"),
+        plan::TopologyWrite::RegionStatus(name, _) => format!("Region {name}"),
+        plan::TopologyWrite::PolicyStatus(name, _) => format!("ResidencyPolicy {name}"),
+        plan::TopologyWrite::ApplyBinding(object) => format!("{binding} {}", object.name_any()),
+        plan::TopologyWrite::DeleteBinding { name, .. } => format!("{binding} {name}"),
     }
 }
 
-async fn execute(client: &Client, write: &plan::Write) -> anyhow::Result<()> {
+async fn execute_write(client: &Client, write: &plan::TopologyWrite) -> anyhow::Result<()> {
     let params = PatchParams::apply(names::OPERATOR_FIELD_MANAGER).force();
     let status = |kind: &str, status: serde_json::Value| {
         Patch::Apply(
@@ -438,7 +438,7 @@ async fn execute(client: &Client, write: &plan::Write) -> anyhow::Result<()> {
         )
     };
     match write {
-        plan::Write::Stamp { node, region } => {
+        plan::TopologyWrite::LabelNode { node, region } => {
             let patch =
                 Patch::Merge(json!({ "metadata": { "labels": { labels::NODE_REGION: region } } }));
             let nodes: Api<Node> = Api::all(client.clone());
@@ -447,55 +447,55 @@ async fn execute(client: &Client, write: &plan::Write) -> anyhow::Result<()> {
             } else {
                 tracing::info!(%node, "removing the verified region label from a node");
             }
-            bounded(
+            call_api(
                 "update the verified region label of the node",
                 nodes.patch(node, &PatchParams::default(), &patch),
             )
             .await?;
         }
-        plan::Write::Region(name, new) => {
+        plan::TopologyWrite::RegionStatus(name, new_status) => {
             let regions: Api<Region> = Api::all(client.clone());
-            let patch = status("Region", serde_json::to_value(new)?);
-            bounded(
+            let patch = status("Region", serde_json::to_value(new_status)?);
+            call_api(
                 "update the Region status",
                 regions.patch_status(name, &params, &patch),
             )
             .await?;
         }
-        plan::Write::Policy(name, new) => {
+        plan::TopologyWrite::PolicyStatus(name, new_status) => {
             let policies: Api<ResidencyPolicy> = Api::all(client.clone());
-            let patch = status("ResidencyPolicy", serde_json::to_value(new)?);
-            bounded(
+            let patch = status("ResidencyPolicy", serde_json::to_value(new_status)?);
+            call_api(
                 "update the ResidencyPolicy status",
                 policies.patch_status(name, &params, &patch),
             )
             .await?;
         }
-        plan::Write::Bind(binding) => {
+        plan::TopologyWrite::ApplyBinding(binding) => {
             let api: Api<ValidatingAdmissionPolicyBinding> = Api::all(client.clone());
             let name = binding.name_any();
             tracing::info!(%name, "applying a ValidatingAdmissionPolicyBinding");
-            bounded(
+            call_api(
                 "apply the ValidatingAdmissionPolicyBinding",
                 api.patch(&name, &params, &Patch::Apply(binding)),
             )
             .await?;
         }
-        plan::Write::Unbind { name, uid } => {
+        plan::TopologyWrite::DeleteBinding { name, uid } => {
             let api: Api<ValidatingAdmissionPolicyBinding> = Api::all(client.clone());
             let params = DeleteParams::default().preconditions(Preconditions {
                 uid: Some(uid.clone()),
                 resource_version: None,
             });
             tracing::info!(%name, "deleting a ValidatingAdmissionPolicyBinding");
-            match bounded(
+            match call_api(
                 "delete the ValidatingAdmissionPolicyBinding",
                 api.delete(name, &params),
             )
             .await
             {
-                Err(error) if is_gone(&error) => {}
-                done => drop(done?),
+                Err(error) if is_not_found(&error) => {}
+                result => drop(result?),
             }
         }
     }
@@ -506,6 +506,6 @@ fn is_forbidden(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if status.code == 403)
 }
 
-fn is_gone(error: &anyhow::Error) -> bool {
+fn is_not_found(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if status.is_not_found())
 }

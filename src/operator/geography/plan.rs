@@ -11,8 +11,8 @@ use kube::{Resource, ResourceExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::admission_bindings::{self, Gate};
-use super::copies::Copies;
+use super::admission_bindings::{self, AdmissionSupport};
+use super::copies::DataCopies;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::region::RegionStatus;
 use domicile_api::residency_policy::{Data, ResidencyPolicyStatus};
@@ -22,21 +22,21 @@ use domicile_rules::residency::{NodeFacts, Permissions, forbidden, locate};
 
 /// One write to the API server.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Write {
+pub enum TopologyWrite {
     /// Sets or removes the verified region label of a node.
-    Stamp {
+    LabelNode {
         node: String,
         /// The name of the Region, or `None` to remove the label.
         region: Option<String>,
     },
     /// Updates the status of the named Region.
-    Region(String, RegionStatus),
+    RegionStatus(String, RegionStatus),
     /// Updates the status of the named ResidencyPolicy.
-    Policy(String, Box<ResidencyPolicyStatus>),
+    PolicyStatus(String, Box<ResidencyPolicyStatus>),
     /// Creates or updates an admission policy binding.
-    Bind(Box<ValidatingAdmissionPolicyBinding>),
+    ApplyBinding(Box<ValidatingAdmissionPolicyBinding>),
     /// Deletes an obsolete admission policy binding.
-    Unbind {
+    DeleteBinding {
         name: String,
         /// A precondition that protects a recreated binding of the same name.
         uid: String,
@@ -45,21 +45,21 @@ pub enum Write {
 
 /// The cached cluster state that planning is based on.
 #[derive(Clone, Debug, Default)]
-pub struct ClusterSeen {
+pub struct ClusterSnapshot {
     pub regions: Vec<Arc<Region>>,
     pub policies: Vec<Arc<ResidencyPolicy>>,
     pub nodes: Vec<NodeFacts>,
     pub stores: Vec<Arc<PrivacyDataStore>>,
     pub workflows: Vec<Arc<RightsWorkflow>>,
     /// The name of each namespace's policy, by namespace.
-    pub ceilings: BTreeMap<String, String>,
+    pub namespace_policies: BTreeMap<String, String>,
     /// `None` if unknown, in which case the bindings are left unchanged.
-    pub gate: Option<Gate>,
+    pub admission_support: Option<AdmissionSupport>,
     /// The bindings of Domicile's admission policies.
     pub bindings: Vec<Arc<ValidatingAdmissionPolicyBinding>>,
 }
 
-impl ClusterSeen {
+impl ClusterSnapshot {
     fn regions(&self) -> impl Iterator<Item = &Region> + Clone {
         self.regions.iter().map(AsRef::as_ref)
     }
@@ -71,10 +71,10 @@ impl ClusterSeen {
     /// Returns what `policy` permits in a namespace, restricted by the namespace's policy.
     fn permissions_in(&self, policy: &ResidencyPolicy, namespace: &str) -> Permissions {
         let own = self.permissions(policy);
-        let above = self.ceilings.get(namespace);
-        let above = above.and_then(|name| self.policies.iter().find(|p| p.name_any() == *name));
-        match above {
-            Some(above) => own.under(self.permissions(above)),
+        let namespace_policy = self.namespace_policies.get(namespace);
+        let namespace_policy = namespace_policy.and_then(|name| self.policies.iter().find(|p| p.name_any() == *name));
+        match namespace_policy {
+            Some(namespace_policy) => own.under(self.permissions(namespace_policy)),
             None => own,
         }
     }
@@ -85,45 +85,45 @@ impl ClusterSeen {
 /// Stale node labels are removed first. New labels come last, so that nothing else waits for them
 /// in clusters where nodes cannot be labeled.
 #[must_use]
-pub fn plan(seen: &ClusterSeen, now: Timestamp) -> Vec<Write> {
-    let stamps = seen.nodes.iter().filter_map(|node| {
-        let region = locate(node, seen.regions()).region().map(str::to_owned);
+pub fn plan(snapshot: &ClusterSnapshot, now: Timestamp) -> Vec<TopologyWrite> {
+    let label_writes = snapshot.nodes.iter().filter_map(|node| {
+        let region = locate(node, snapshot.regions()).region().map(str::to_owned);
         let differs = node.labels.get(labels::NODE_REGION) != region.as_ref();
-        differs.then(|| Write::Stamp {
+        differs.then(|| TopologyWrite::LabelNode {
             node: node.name.clone(),
             region,
         })
     });
-    let (mut writes, new): (Vec<Write>, Vec<Write>) =
-        stamps.partition(|w| matches!(w, Write::Stamp { region: None, .. }));
-    let copies = Copies::of(seen);
-    for region in &seen.regions {
-        let new = region_status(region, seen, &copies, now);
-        if region.status.as_ref() != Some(&new) {
-            writes.push(Write::Region(region.name_any(), new));
+    let (mut writes, desired): (Vec<TopologyWrite>, Vec<TopologyWrite>) =
+        label_writes.partition(|w| matches!(w, TopologyWrite::LabelNode { region: None, .. }));
+    let copies = DataCopies::from_snapshot(snapshot);
+    for region in &snapshot.regions {
+        let desired = region_status(region, snapshot, &copies, now);
+        if region.status.as_ref() != Some(&desired) {
+            writes.push(TopologyWrite::RegionStatus(region.name_any(), desired));
         }
     }
-    let (mut enforced, mut waived) = (BTreeSet::new(), BTreeSet::new());
-    for policy in &seen.policies {
-        let new = policy_status(policy, seen, &copies, now);
-        if let Some(gate) = &seen.gate {
-            let enforces = gate.enforces(new.nodes.as_deref());
-            let set = if enforces { &mut enforced } else { &mut waived };
+    let (mut enforced, mut unenforceable) = (BTreeSet::new(), BTreeSet::new());
+    for policy in &snapshot.policies {
+        let desired = policy_status(policy, snapshot, &copies, now);
+        if let Some(support) = &snapshot.admission_support {
+            let can_enforce = support.can_enforce(desired.nodes.as_deref());
+            let set = if can_enforce { &mut enforced } else { &mut unenforceable };
             set.insert(policy.name_any());
         }
-        if policy.status.as_ref() != Some(&new) {
-            writes.push(Write::Policy(policy.name_any(), Box::new(new)));
+        if policy.status.as_ref() != Some(&desired) {
+            writes.push(TopologyWrite::PolicyStatus(policy.name_any(), Box::new(desired)));
         }
     }
-    if let Some(gate) = &seen.gate {
+    if let Some(support) = &snapshot.admission_support {
         writes.extend(admission_bindings::plan(
-            gate,
+            support,
             &enforced,
-            &waived,
-            &seen.bindings,
+            &unenforceable,
+            &snapshot.bindings,
         ));
     }
-    writes.extend(new);
+    writes.extend(desired);
     writes
 }
 
@@ -132,21 +132,21 @@ pub fn plan(seen: &ClusterSeen, now: Timestamp) -> Vec<Write> {
 /// An unused policy does not count, so that it and the Region can be deleted in either order. A
 /// policy that permits the Region only by jurisdiction counts only if a backup bucket may be there,
 /// because buckets are not counted otherwise.
-fn users_of_region(region: &Region, seen: &ClusterSeen) -> usize {
+fn count_region_users(region: &Region, snapshot: &ClusterSnapshot) -> usize {
     let name = &region.name_any();
-    let policies = seen.policies.iter().filter(|p| {
+    let policies = snapshot.policies.iter().filter(|p| {
         let mut permits = p.spec.permits.iter();
-        users_of_policy(&p.name_any(), seen) > 0
+        count_policy_users(&p.name_any(), snapshot) > 0
             && (permits.any(|permit| permit.regions.contains(name))
                 || (region.spec.buckets.is_some()
-                    && seen.permissions(p).permits(Data::Backup, name)))
+                    && snapshot.permissions(p).permits(Data::Backup, name)))
     });
-    let stores = seen.stores.iter().filter(|s| {
+    let stores = snapshot.stores.iter().filter(|s| {
         let placed = s.status.iter().flat_map(|s| &s.instances);
         s.spec.placement().iter().any(|p| p.region == *name)
             || placed.into_iter().any(|i| i.region.as_ref() == Some(name))
     });
-    let workflows = seen
+    let workflows = snapshot
         .workflows
         .iter()
         .filter(|w| w.spec.workers.pools.iter().any(|p| p.region == *name));
@@ -155,21 +155,21 @@ fn users_of_region(region: &Region, seen: &ClusterSeen) -> usize {
 
 fn region_status(
     region: &Region,
-    seen: &ClusterSeen,
-    copies: &Copies<'_>,
+    snapshot: &ClusterSnapshot,
+    copies: &DataCopies<'_>,
     now: Timestamp,
 ) -> RegionStatus {
     let name = region.name_any();
-    let here: Vec<&NodeFacts> = seen
+    let region_nodes: Vec<&NodeFacts> = snapshot
         .nodes
         .iter()
-        .filter(|n| locate(n, seen.regions()).region() == Some(name.as_str()))
+        .filter(|n| locate(n, snapshot.regions()).region() == Some(name.as_str()))
         .collect();
-    let zones: BTreeSet<String> = here
+    let zones: BTreeSet<String> = region_nodes
         .iter()
         .filter_map(|n| n.labels.get(labels::NODE_ZONE).cloned())
         .collect();
-    let verdict = if here.is_empty() {
+    let ready = if region_nodes.is_empty() {
         ConditionDraft::new(
             conditions::READY,
             false,
@@ -182,30 +182,30 @@ fn region_status(
             conditions::READY,
             true,
             reasons::AS_SPECIFIED,
-            format!("{} node(s) in {} zone(s)", here.len(), zones.len().max(1)),
+            format!("{} node(s) in {} zone(s)", region_nodes.len(), zones.len().max(1)),
         )
     };
-    let old = region.status.clone().unwrap_or_default();
+    let previous = region.status.clone().unwrap_or_default();
     RegionStatus {
-        conditions: conditions::merge(&old.conditions, &[verdict], region.meta().generation, now),
+        conditions: conditions::merge(&previous.conditions, &[ready], region.meta().generation, now),
         observed_generation: region.meta().generation,
-        nodes: i32::try_from(here.len()).ok(),
-        used_by: i32::try_from(users_of_region(region, seen)).ok(),
+        nodes: i32::try_from(region_nodes.len()).ok(),
+        used_by: i32::try_from(count_region_users(region, snapshot)).ok(),
         zones: zones.into_iter().take(64).collect(),
-        copies: copies.in_region(region, seen),
+        copies: copies.in_region(region, snapshot),
     }
 }
 
 fn policy_status(
     policy: &ResidencyPolicy,
-    seen: &ClusterSeen,
-    copies: &Copies<'_>,
+    snapshot: &ClusterSnapshot,
+    copies: &DataCopies<'_>,
     now: Timestamp,
 ) -> ResidencyPolicyStatus {
     let name = policy.name_any();
-    let permissions = seen.permissions(policy);
+    let permissions = snapshot.permissions(policy);
     let unknown: Vec<&str> = permissions.unknown().collect();
-    let verdict = if unknown.is_empty() {
+    let ready = if unknown.is_empty() {
         ConditionDraft::new(
             conditions::READY,
             true,
@@ -223,78 +223,78 @@ fn policy_status(
             ),
         )
     };
-    let Published { permits, nodes } = binding::publish(&permissions, seen.regions(), &seen.nodes);
-    let mut verdicts = vec![verdict];
-    verdicts.extend(
-        seen.gate
+    let Published { permits, nodes } = binding::publish(&permissions, snapshot.regions(), &snapshot.nodes);
+    let mut drafts = vec![ready];
+    drafts.extend(
+        snapshot.admission_support
             .as_ref()
-            .map(|gate| admission_bindings::verdict(gate, &name, nodes.as_deref())),
+            .map(|support| admission_bindings::enforced_condition(support, &name, nodes.as_deref())),
     );
-    verdicts.push(respected(policy, seen));
-    let mut within: Vec<String> = seen
+    drafts.push(respected_condition(policy, snapshot));
+    let mut within: Vec<String> = snapshot
         .policies
         .iter()
         .filter(|other| other.name_any() != name)
-        .filter(|other| permissions.lies_within(&seen.permissions(other)))
+        .filter(|other| permissions.lies_within(&snapshot.permissions(other)))
         .map(|other| other.name_any())
         .collect();
     within.sort();
     within.truncate(256);
-    let old = policy.status.clone().unwrap_or_default();
+    let previous = policy.status.clone().unwrap_or_default();
     ResidencyPolicyStatus {
-        conditions: conditions::merge(&old.conditions, &verdicts, policy.meta().generation, now),
+        conditions: conditions::merge(&previous.conditions, &drafts, policy.meta().generation, now),
         observed_generation: policy.meta().generation,
-        used_by: i32::try_from(users_of_policy(&name, seen)).ok(),
+        used_by: i32::try_from(count_policy_users(&name, snapshot)).ok(),
         permits,
         nodes,
         within,
-        copies: copies.under_policy(&name, seen),
+        copies: copies.under_policy(&name, snapshot),
     }
 }
 
 /// Counts the stores, workflows and namespaces that reference a policy.
-fn users_of_policy(name: &str, seen: &ClusterSeen) -> usize {
-    let stores = seen
+fn count_policy_users(name: &str, snapshot: &ClusterSnapshot) -> usize {
+    let stores = snapshot
         .stores
         .iter()
         .map(|s| &s.spec.residency_policy_ref.name);
-    let workflows = seen
+    let workflows = snapshot
         .workflows
         .iter()
         .map(|w| &w.spec.residency_policy_ref.name);
     stores
         .chain(workflows)
-        .chain(seen.ceilings.values())
+        .chain(snapshot.namespace_policies.values())
         .filter(|n| *n == name)
         .count()
 }
 
 /// The maximum number of violations in the condition message. `kubectl domicile explain policy`
 /// shows all of them.
-const SHOWN: usize = 8;
+const MAX_LISTED_VIOLATIONS: usize = 8;
 
 /// Returns the policy's `Respected` condition, which lists the existing data copies that violate
 /// it.
-fn respected(policy: &ResidencyPolicy, seen: &ClusterSeen) -> ConditionDraft {
+fn respected_condition(policy: &ResidencyPolicy, snapshot: &ClusterSnapshot) -> ConditionDraft {
     let name = policy.name_any();
-    let mut found: Vec<String> = Vec::new();
-    for store in &seen.stores {
+    let mut violations: Vec<String> = Vec::new();
+    for store in &snapshot.stores {
         if store.spec.residency_policy_ref.name == name {
             let namespace = store.namespace().unwrap_or_default();
-            let permissions = seen.permissions_in(policy, &namespace);
-            let outside = forbidden::of_store(store, &permissions, seen.regions(), &seen.nodes);
-            found.extend(outside);
+            let permissions = snapshot.permissions_in(policy, &namespace);
+            let store_violations = forbidden::of_store(store, &permissions, snapshot.regions(), &snapshot.nodes);
+            violations.extend(store_violations);
         }
     }
-    for workflow in &seen.workflows {
+    for workflow in &snapshot.workflows {
         if workflow.spec.residency_policy_ref.name == name {
             let namespace = workflow.namespace().unwrap_or_default();
-            let permissions = seen.permissions_in(policy, &namespace);
-            found.extend(forbidden::of_workflow(workflow, &permissions));
+            let permissions = snapshot.permissions_in(policy, &namespace);
+            violations.extend(forbidden::of_workflow(workflow, &permissions));
         }
     }
-    found.sort();
-    if found.is_empty() {
+    violations.sort();
+    if violations.is_empty() {
         return ConditionDraft::new(
             conditions::RESPECTED,
             true,
@@ -302,10 +302,10 @@ fn respected(policy: &ResidencyPolicy, seen: &ClusterSeen) -> ConditionDraft {
             "all data copies that this policy governs are in permitted regions",
         );
     }
-    let more = found.len().saturating_sub(SHOWN);
-    found.truncate(SHOWN);
+    let more = violations.len().saturating_sub(MAX_LISTED_VIOLATIONS);
+    violations.truncate(MAX_LISTED_VIOLATIONS);
     if more > 0 {
-        found.push(format!(
+        violations.push(format!(
             "and {more} more: run `kubectl domicile explain policy {name}` for the full list"
         ));
     }
@@ -313,7 +313,7 @@ fn respected(policy: &ResidencyPolicy, seen: &ClusterSeen) -> ConditionDraft {
         conditions::RESPECTED,
         false,
         reasons::OUTSIDE,
-        found.join("; "),
+        violations.join("; "),
     )
 }
 
@@ -322,23 +322,23 @@ mod tests {
     use super::*;
     use domicile_api::region::{NodeWitnesses, RegionSpec};
 
-    fn seen(stamp: Option<&str>) -> ClusterSeen {
-        let witness = [(labels::NODE_TOPOLOGY_REGION.to_owned(), "w".to_owned())];
+    fn cluster_snapshot(region_label: Option<&str>) -> ClusterSnapshot {
+        let topology_label = [(labels::NODE_TOPOLOGY_REGION.to_owned(), "w".to_owned())];
         let nodes = NodeWitnesses {
-            labels: witness.clone().into(),
+            labels: topology_label.clone().into(),
             provider_id_prefix: None,
             ..NodeWitnesses::default()
         };
         let mut node = NodeFacts {
             name: "n".into(),
-            labels: witness.into(),
+            labels: topology_label.into(),
             provider_id: None,
             usable: true,
         };
-        if let Some(stamp) = stamp {
-            node.labels.insert(labels::NODE_REGION.into(), stamp.into());
+        if let Some(region_label) = region_label {
+            node.labels.insert(labels::NODE_REGION.into(), region_label.into());
         }
-        ClusterSeen {
+        ClusterSnapshot {
             regions: vec![Arc::new(Region::new(
                 "west",
                 RegionSpec {
@@ -348,37 +348,37 @@ mod tests {
                 },
             ))],
             nodes: vec![node],
-            ..ClusterSeen::default()
+            ..ClusterSnapshot::default()
         }
     }
 
-    fn stamps(seen: &ClusterSeen) -> Vec<Write> {
-        plan(seen, Timestamp::UNIX_EPOCH)
+    fn label_writes(snapshot: &ClusterSnapshot) -> Vec<TopologyWrite> {
+        plan(snapshot, Timestamp::UNIX_EPOCH)
             .into_iter()
-            .filter(|w| matches!(w, Write::Stamp { .. }))
+            .filter(|w| matches!(w, TopologyWrite::LabelNode { .. }))
             .collect()
     }
 
     #[test]
-    fn a_verified_node_is_stamped_once() {
-        let stamp = Write::Stamp {
+    fn labels_verified_node_once() {
+        let write = TopologyWrite::LabelNode {
             node: "n".into(),
             region: Some("west".into()),
         };
-        assert_eq!(stamps(&seen(None)), std::slice::from_ref(&stamp));
-        assert_eq!(stamps(&seen(Some("elsewhere"))), [stamp]);
-        assert_eq!(stamps(&seen(Some("west"))), []);
+        assert_eq!(label_writes(&cluster_snapshot(None)), std::slice::from_ref(&write));
+        assert_eq!(label_writes(&cluster_snapshot(Some("elsewhere"))), [write]);
+        assert_eq!(label_writes(&cluster_snapshot(Some("west"))), []);
     }
 
     #[test]
-    fn a_stamp_goes_when_a_witness_disagrees() {
-        let mut world = seen(Some("west"));
-        world.nodes[0]
+    fn removes_label_when_location_signal_disagrees() {
+        let mut snapshot = cluster_snapshot(Some("west"));
+        snapshot.nodes[0]
             .labels
             .insert(labels::NODE_TOPOLOGY_REGION.into(), "e".into());
         assert_eq!(
-            stamps(&world),
-            [Write::Stamp {
+            label_writes(&snapshot),
+            [TopologyWrite::LabelNode {
                 node: "n".into(),
                 region: None
             }]
@@ -386,8 +386,8 @@ mod tests {
     }
 
     #[test]
-    fn a_narrowed_policy_says_what_it_forbids_and_what_is_in_use_is_counted() {
-        let mut world = seen(Some("west"));
+    fn policy_status_reports_violations_and_usage_counts() {
+        let mut snapshot = cluster_snapshot(Some("west"));
         let policy: ResidencyPolicy = serde_json::from_value(serde_json::json!({
             "apiVersion": "domicile.dev/v1alpha1", "kind": "ResidencyPolicy", "metadata": { "name": "records", "generation": 1 },
             "spec": { "permits": [{ "data": "Primary", "regions": ["west"] }] },
@@ -400,23 +400,23 @@ mod tests {
             "status": { "primary": "s-1", "instances": [{ "name": "s-1", "region": "west", "node": "n" }, { "name": "s-2", "region": "west", "node": "n" }] },
         }))
         .unwrap();
-        let mut ceiling = policy.clone();
-        ceiling.metadata.name = Some("ceiling".into());
-        world.policies = vec![Arc::new(policy), Arc::new(ceiling)];
-        world.stores = vec![Arc::new(store)];
-        world.ceilings = [("n".to_owned(), "ceiling".to_owned())].into();
-        world.gate = Some(Gate {
+        let mut namespace_policy = policy.clone();
+        namespace_policy.metadata.name = Some("ceiling".into());
+        snapshot.policies = vec![Arc::new(policy), Arc::new(namespace_policy)];
+        snapshot.stores = vec![Arc::new(store)];
+        snapshot.namespace_policies = [("n".to_owned(), "ceiling".to_owned())].into();
+        snapshot.admission_support = Some(AdmissionSupport {
             installed: true,
             version: (1, 37),
         });
         let mut statuses = BTreeMap::new();
-        let writes = plan(&world, Timestamp::UNIX_EPOCH);
+        let writes = plan(&snapshot, Timestamp::UNIX_EPOCH);
         for write in &writes {
             match write {
-                Write::Policy(name, status) => {
+                TopologyWrite::PolicyStatus(name, status) => {
                     statuses.insert(name.clone(), status.clone());
                 }
-                Write::Region(_, status) => assert_eq!(status.used_by, Some(3)),
+                TopologyWrite::RegionStatus(_, status) => assert_eq!(status.used_by, Some(3)),
                 _ => {}
             }
         }
@@ -440,51 +440,51 @@ mod tests {
             "{}",
             respected.message
         );
-        let binds = writes.iter().filter(|w| matches!(w, Write::Bind(_)));
-        assert_eq!(binds.count(), 3, "two policy bindings and the catch-all binding");
-        world.gate = None;
-        let silent = plan(&world, Timestamp::UNIX_EPOCH);
+        let bindings = writes.iter().filter(|w| matches!(w, TopologyWrite::ApplyBinding(_)));
+        assert_eq!(bindings.count(), 3, "two policy bindings and the catch-all binding");
+        snapshot.admission_support = None;
+        let writes_without_support = plan(&snapshot, Timestamp::UNIX_EPOCH);
         assert!(
-            silent
+            writes_without_support
                 .iter()
-                .all(|w| !matches!(w, Write::Bind(_) | Write::Unbind { .. }))
+                .all(|w| !matches!(w, TopologyWrite::ApplyBinding(_) | TopologyWrite::DeleteBinding { .. }))
         );
     }
 
     #[test]
-    fn a_region_that_nothing_uses_may_go_though_its_jurisdiction_is_permitted() {
-        let used = |permit: serde_json::Value, buckets: bool| {
-            let mut world = seen(None);
-            let mut region = (*world.regions[0]).clone();
+    fn region_permitted_only_by_jurisdiction_counts_as_unused() {
+        let count_users = |permit: serde_json::Value, buckets: bool| {
+            let mut snapshot = cluster_snapshot(None);
+            let mut region = (*snapshot.regions[0]).clone();
             region.spec.jurisdictions = vec!["US".into()];
             region.spec.buckets = buckets.then(Default::default);
-            world.regions = vec![Arc::new(region)];
+            snapshot.regions = vec![Arc::new(region)];
             let policy = serde_json::from_value(serde_json::json!({
                 "apiVersion": "domicile.dev/v1alpha1", "kind": "ResidencyPolicy", "metadata": { "name": "records" },
                 "spec": { "permits": [permit] },
             }));
-            world.policies = vec![Arc::new(policy.unwrap())];
-            world.ceilings = [("n".to_owned(), "records".to_owned())].into();
-            users_of_region(&world.regions[0], &world)
+            snapshot.policies = vec![Arc::new(policy.unwrap())];
+            snapshot.namespace_policies = [("n".to_owned(), "records".to_owned())].into();
+            count_region_users(&snapshot.regions[0], &snapshot)
         };
         let jurisdiction =
             |data: &str| serde_json::json!({ "data": data, "jurisdictions": ["US"] });
-        assert_eq!(used(jurisdiction("Standby"), false), 0);
+        assert_eq!(count_users(jurisdiction("Standby"), false), 0);
         let named = serde_json::json!({ "data": "Standby", "regions": ["west"] });
-        assert_eq!(used(named, false), 1);
-        assert_eq!(used(jurisdiction("Backup"), true), 1);
+        assert_eq!(count_users(named, false), 1);
+        assert_eq!(count_users(jurisdiction("Backup"), true), 1);
     }
 
     #[test]
-    fn an_unchanged_world_is_left_alone_whatever_the_time() {
-        let mut world = seen(Some("west"));
-        for write in plan(&world, Timestamp::UNIX_EPOCH) {
-            if let Write::Region(_, status) = write {
-                let mut region = (*world.regions[0]).clone();
+    fn unchanged_cluster_needs_no_writes_at_a_later_time() {
+        let mut snapshot = cluster_snapshot(Some("west"));
+        for write in plan(&snapshot, Timestamp::UNIX_EPOCH) {
+            if let TopologyWrite::RegionStatus(_, status) = write {
+                let mut region = (*snapshot.regions[0]).clone();
                 region.status = Some(status);
-                world.regions = vec![Arc::new(region)];
+                snapshot.regions = vec![Arc::new(region)];
             }
         }
-        assert_eq!(plan(&world, Timestamp::from_second(99).unwrap()), []);
+        assert_eq!(plan(&snapshot, Timestamp::from_second(99).unwrap()), []);
     }
 }

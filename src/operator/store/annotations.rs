@@ -9,10 +9,10 @@ use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 
 use super::elsewhere;
-use super::observe::Observed;
+use super::observe::ObservedState;
 use super::primary::Leader;
 use super::step::Step;
-use super::validate::Lawful;
+use super::validate::ValidatedSpec;
 use domicile_api::conditions::event_reasons;
 use domicile_api::privacy_data_store::{InstanceStatus, failover_reasons};
 use domicile_api::residency_policy::Data;
@@ -20,38 +20,38 @@ use domicile_api::{PrivacyDataStore, labels};
 
 /// Pending requests expire after this time, so that they cannot take effect unexpectedly much
 /// later.
-const PATIENCE: SignedDuration = SignedDuration::from_mins(10);
+const REQUEST_TIMEOUT: SignedDuration = SignedDuration::from_mins(10);
 
 /// Plans the removal of request annotations that are fulfilled or cannot be fulfilled.
-pub fn answer(
-    observed: &Observed,
-    lawful: &Lawful,
+pub fn resolve_requests(
+    observed: &ObservedState,
+    validated: &ValidatedSpec,
     leader: Leader<'_>,
     now: Timestamp,
     steps: &mut Vec<Step>,
 ) {
     let store = &observed.store;
     if let Some(value) = store.annotations().get(labels::PROMOTE) {
-        let over = promoted(observed, lawful, leader, value.trim(), now);
-        close(labels::PROMOTE, value, over, steps);
+        let outcome = switchover_outcome(observed, validated, leader, value.trim(), now);
+        finish_request(labels::PROMOTE, value, outcome, steps);
     }
     if let Some(value) = store.annotations().get(labels::ACCEPT_DATA_LOSS) {
-        let over = loss_accepted(store, leader, value.trim(), now);
-        close(labels::ACCEPT_DATA_LOSS, value, over, steps);
+        let outcome = data_loss_outcome(store, leader, value.trim(), now);
+        finish_request(labels::ACCEPT_DATA_LOSS, value, outcome, steps);
     }
 }
 
 /// How a finished request is reported.
-enum Over {
-    Quietly,
+enum RequestOutcome {
+    Silent,
     WithEvent(&'static str, String),
 }
 
-fn close(annotation: &'static str, value: &str, over: Option<Over>, steps: &mut Vec<Step>) {
-    let Some(over) = over else { return };
+fn finish_request(annotation: &'static str, value: &str, outcome: Option<RequestOutcome>, steps: &mut Vec<Step>) {
+    let Some(outcome) = outcome else { return };
     // Emit the event first: a duplicate event is better than a lost one.
-    if let Over::WithEvent(reason, note) = over {
-        steps.push(Step::Tell {
+    if let RequestOutcome::WithEvent(reason, note) = outcome {
+        steps.push(Step::EmitEvent {
             reason,
             warning: true,
             note,
@@ -63,39 +63,39 @@ fn close(annotation: &'static str, value: &str, over: Option<Over>, steps: &mut 
     });
 }
 
-fn entry<'a>(store: &'a PrivacyDataStore, name: &str) -> Option<&'a InstanceStatus> {
+fn instance_status<'a>(store: &'a PrivacyDataStore, name: &str) -> Option<&'a InstanceStatus> {
     let status = store.status.as_ref()?;
     status.instances.iter().find(|e| e.name == name)
 }
 
 /// Returns the outcome of a switchover request, or `None` while it is pending.
-fn promoted(
-    observed: &Observed,
-    lawful: &Lawful,
+fn switchover_outcome(
+    observed: &ObservedState,
+    validated: &ValidatedSpec,
     leader: Leader<'_>,
-    wanted: &str,
+    target: &str,
     now: Timestamp,
-) -> Option<Over> {
+) -> Option<RequestOutcome> {
     let store = &observed.store;
-    if wanted == leader.name {
-        return Some(Over::Quietly);
+    if target == leader.name {
+        return Some(RequestOutcome::Silent);
     }
-    let refuse = |why: String| {
-        Some(Over::WithEvent(
+    let refuse = |cause: String| {
+        Some(RequestOutcome::WithEvent(
             event_reasons::PROMOTE_REFUSED,
-            format!("switchover to {wanted} was not performed: {why}"),
+            format!("switchover to {target} was not performed: {cause}"),
         ))
     };
-    if elsewhere::is_elsewhere(store, leader.name) {
+    if elsewhere::is_remote(store, leader.name) {
         return refuse(format!(
             "the primary {} is in another Kubernetes cluster; request the switchover in that cluster",
             leader.name
         ));
     }
-    let everywhere = &store.seen_everywhere();
-    let known = entry(everywhere, wanted).filter(|e| e.region.is_some());
-    let Some(entry) = known else {
-        let names: Vec<&str> = everywhere
+    let all_clusters = &store.seen_everywhere();
+    let target_status = instance_status(all_clusters, target).filter(|e| e.region.is_some());
+    let Some(entry) = target_status else {
+        let names: Vec<&str> = all_clusters
             .status
             .iter()
             .flat_map(|s| &s.instances)
@@ -107,7 +107,7 @@ fn promoted(
         ));
     };
     let region = entry.region.as_deref().unwrap_or_default();
-    if let Err(refusal) = lawful.permissions.check(Data::Primary, region) {
+    if let Err(refusal) = validated.permissions.check(Data::Primary, region) {
         return refuse(refusal.to_string());
     }
     if entry.may_be_primary == Some(false) {
@@ -118,35 +118,35 @@ fn promoted(
     if entry.leaving == Some(true) {
         return refuse("the instance is being removed from the store".to_owned());
     }
-    if fenced(store, wanted) {
+    if is_fenced(store, target) {
         return refuse(format!(
             "the instance is fenced; remove it from the annotation {} first",
             labels::FENCE
         ));
     }
-    if expired(store, labels::PROMOTE, now) {
-        let said = entry.message.as_deref().filter(|m| !m.is_empty());
+    if is_expired(store, labels::PROMOTE, now) {
+        let message = entry.message.as_deref().filter(|m| !m.is_empty());
         return refuse(format!(
             "the request timed out after {} minutes{}",
-            PATIENCE.as_mins(),
-            said.map_or_else(String::new, |m| format!("; the instance reports: {m}"))
+            REQUEST_TIMEOUT.as_mins(),
+            message.map_or_else(String::new, |m| format!("; the instance reports: {m}"))
         ));
     }
     None
 }
 
 /// Returns the outcome of a request to accept data loss, or `None` while it is pending.
-fn loss_accepted(
+fn data_loss_outcome(
     store: &PrivacyDataStore,
     leader: Leader<'_>,
     value: &str,
     now: Timestamp,
-) -> Option<Over> {
-    let refuse = |why: String| {
-        Some(Over::WithEvent(
+) -> Option<RequestOutcome> {
+    let refuse = |cause: String| {
+        Some(RequestOutcome::WithEvent(
             event_reasons::DATA_LOSS_NOT_ACCEPTED,
             format!(
-                "the annotation {}={value:?} was removed without effect: {why}",
+                "the annotation {}={value:?} was removed without effect: {cause}",
                 labels::ACCEPT_DATA_LOSS
             ),
         ))
@@ -157,16 +157,16 @@ fn loss_accepted(
     let Some((name, term)) = parsed else {
         return refuse("the value must have the form INSTANCE@TERM".to_owned());
     };
-    let Some(entry) = entry(store, name) else {
+    let Some(entry) = instance_status(store, name) else {
         return refuse(format!("the store has no instance {name}"));
     };
-    let by_hand = store
+    let forced_failover = store
         .status
         .as_ref()
         .and_then(|s| s.last_failover.as_ref())
         .filter(|f| f.primary == name && f.term > term && f.reason == failover_reasons::BY_HAND);
-    if let Some(failover) = by_hand {
-        return Some(Over::WithEvent(
+    if let Some(failover) = forced_failover {
+        return Some(RequestOutcome::WithEvent(
             event_reasons::DATA_LOSS_ACCEPTED,
             format!(
                 "a user accepted data loss: {name} was promoted without a quorum after term {term} and is the primary in term {}; any \
@@ -182,15 +182,15 @@ fn loss_accepted(
             leader.term
         ));
     }
-    if let Some(known) = entry.term.filter(|known| *known > term) {
+    if let Some(current_term) = entry.term.filter(|current_term| *current_term > term) {
         return refuse(format!(
-            "{name} has already reached term {known}, which is later than the term in the annotation"
+            "{name} has already reached term {current_term}, which is later than the term in the annotation"
         ));
     }
-    if expired(store, labels::ACCEPT_DATA_LOSS, now) {
+    if is_expired(store, labels::ACCEPT_DATA_LOSS, now) {
         return refuse(format!(
             "timed out after {} minutes waiting for {name} to act on the annotation{}",
-            PATIENCE.as_mins(),
+            REQUEST_TIMEOUT.as_mins(),
             entry
                 .message
                 .as_deref()
@@ -202,16 +202,16 @@ fn loss_accepted(
 
 /// Returns whether the fence annotation lists the instance.
 #[must_use]
-pub fn fenced(store: &PrivacyDataStore, instance: &str) -> bool {
+pub fn is_fenced(store: &PrivacyDataStore, instance: &str) -> bool {
     let value = store.annotations().get(labels::FENCE);
     value.is_some_and(|v| v.split(',').any(|n| n.trim() == instance))
 }
 
 /// Returns whether an annotation is older than [`REQUEST_TIMEOUT`], according to the timestamp of
 /// its field manager in `managedFields`.
-fn expired(store: &PrivacyDataStore, annotation: &str, now: Timestamp) -> bool {
+fn is_expired(store: &PrivacyDataStore, annotation: &str, now: Timestamp) -> bool {
     let field = format!("f:{annotation}");
-    let set = store
+    let set_at = store
         .metadata
         .managed_fields
         .iter()
@@ -224,5 +224,5 @@ fn expired(store: &PrivacyDataStore, annotation: &str, now: Timestamp) -> bool {
         .filter_map(|m| m.time.as_ref())
         .map(|t| t.0)
         .max();
-    set.is_some_and(|set| now.duration_since(set) >= PATIENCE)
+    set_at.is_some_and(|set_at| now.duration_since(set_at) >= REQUEST_TIMEOUT)
 }

@@ -27,14 +27,14 @@ pub struct AppSecret {
     pub service: String,
     /// The path at which applications are expected to mount the Secret. The URIs refer to `ca.crt`
     /// in it.
-    pub mount: String,
+    pub mount_path: String,
 }
 
-pub const PASSWORD: &str = "password";
+pub const PASSWORD_KEY: &str = "password";
 
-const KEYS: [&str; 10] = [
+const REQUIRED_KEYS: [&str; 10] = [
     "username",
-    PASSWORD,
+    PASSWORD_KEY,
     "database",
     "host",
     "port",
@@ -46,7 +46,7 @@ const KEYS: [&str; 10] = [
 ];
 
 /// The keys whose URI embeds the password, with the delimiters before and after the password.
-const CARRIERS: [(&str, char, char); 3] = [
+const URI_PASSWORD_DELIMITERS: [(&str, char, char); 3] = [
     ("uri", ':', '@'),
     ("database-url", ':', '@'),
     ("jdbc-uri", '=', '&'),
@@ -56,17 +56,17 @@ const CARRIERS: [(&str, char, char); 3] = [
 /// Returns `None` if it is missing or empty.
 ///
 /// Fails if the value is not a valid password. The error message never contains the value.
-pub fn password(secret: &Secret, key: &str) -> Result<Option<String>, String> {
+pub fn read_password(secret: &Secret, key: &str) -> Result<Option<String>, String> {
     let Some(bytes) = secret.data.as_ref().and_then(|d| d.get(key)) else {
         return Ok(None);
     };
-    let unusable = |what: &str| {
+    let error_message = |problem: &str| {
         let name = secret.name_any();
-        format!("the password in Secret {name}, key {key}, {what}: set a different password")
+        format!("the password in Secret {name}, key {key}, {problem}: set a different password")
     };
-    let text = std::str::from_utf8(&bytes.0).map_err(|_| unusable("is not valid UTF-8"))?;
+    let text = std::str::from_utf8(&bytes.0).map_err(|_| error_message("is not valid UTF-8"))?;
     if text.contains('\0') {
-        return Err(unusable(
+        return Err(error_message(
             "contains a NUL byte, at which PostgreSQL would truncate it",
         ));
     }
@@ -76,39 +76,39 @@ pub fn password(secret: &Secret, key: &str) -> Result<Option<String>, String> {
 
 /// A problem with a user-supplied password.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Unusable {
+pub struct UnusablePassword {
     /// Describes the problem without revealing the password.
-    pub words: String,
+    pub message: String,
     /// Whether the application Secret has another password that the store keeps using.
-    pub goes_on: bool,
+    pub has_fallback: bool,
 }
 
-impl Unusable {
+impl UnusablePassword {
     /// Returns the problem with the application's password, if there is one.
     ///
     /// `referenced` is the password from the Secret that the store's spec references, if any.
     /// `existing` is the application Secret.
     #[must_use]
-    pub fn of(named: Option<&Result<String, String>>, existing: Option<&Secret>) -> Option<Self> {
-        let own = existing.map_or(Ok(None), |s| password(s, PASSWORD));
-        let (words, goes_on) = match (named, own) {
+    pub fn detect(referenced: Option<&Result<String, String>>, existing: Option<&Secret>) -> Option<Self> {
+        let current = existing.map_or(Ok(None), |s| read_password(s, PASSWORD_KEY));
+        let (message, has_fallback) = match (referenced, current) {
             (Some(Ok(_)), _) | (None, Ok(_)) => return None,
-            (Some(Err(words)), own) => (words.clone(), own.is_ok_and(|p| p.is_some())),
-            (None, Err(words)) => (words, false),
+            (Some(Err(message)), current) => (message.clone(), current.is_ok_and(|p| p.is_some())),
+            (None, Err(message)) => (message, false),
         };
-        Some(Self { words, goes_on })
+        Some(Self { message, has_fallback })
     }
 }
 
 /// Returns whether the application Secret has all its keys and its URIs contain its password. If
 /// the store references a password, the Secret must also match `referenced`.
 #[must_use]
-pub fn coherent(secret: &Secret, named: Option<&str>) -> bool {
+pub fn is_consistent(secret: &Secret, referenced: Option<&str>) -> bool {
     let text = |key: &str| {
         let bytes = secret.data.as_ref().and_then(|d| d.get(key))?;
         std::str::from_utf8(&bytes.0).ok()
     };
-    let Ok(Some(password)) = password(secret, PASSWORD) else {
+    let Ok(Some(password)) = read_password(secret, PASSWORD_KEY) else {
         return false;
     };
     // The role name is immutable, so a manually edited `username` would name no role.
@@ -116,26 +116,26 @@ pub fn coherent(secret: &Secret, named: Option<&str>) -> bool {
     let same_user = text("uri")
         .zip(user)
         .is_some_and(|(uri, user)| uri.starts_with(&user));
-    let carried = |(key, before, after): (&str, char, char)| {
-        let part = format!("{before}{}{after}", encoded(&password));
+    let embeds_password = |(key, before, after): (&str, char, char)| {
+        let part = format!("{before}{}{after}", percent_encode(&password));
         text(key).is_some_and(|uri| uri.contains(&part))
     };
-    KEYS.iter().all(|key| text(key).is_some())
-        && text(PASSWORD) == Some(password.as_str())
-        && named.is_none_or(|named| named == password)
+    REQUIRED_KEYS.iter().all(|key| text(key).is_some())
+        && text(PASSWORD_KEY) == Some(password.as_str())
+        && referenced.is_none_or(|referenced| referenced == password)
         && same_user
-        && CARRIERS.into_iter().all(carried)
+        && URI_PASSWORD_DELIMITERS.into_iter().all(embeds_password)
 }
 
 /// All characters except the unreserved ones of RFC 3986, section 2.3.
-const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+const URI_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
     .remove(b'_')
     .remove(b'~');
 
-pub(super) fn encoded(text: &str) -> String {
-    utf8_percent_encode(text, RESERVED).to_string()
+pub(super) fn percent_encode(text: &str) -> String {
+    utf8_percent_encode(text, URI_ENCODE_SET).to_string()
 }
 
 /// Timeouts for libpq.
@@ -147,10 +147,10 @@ pub(super) fn encoded(text: &str) -> String {
 const URI_OPTIONS: &str = "connect_timeout=2&tcp_user_timeout=3000";
 /// Selects the primary in libpq, which uses the last occurrence of the option and supports
 /// `primary` only since version 14.
-const READ_WRITE: &str = "target_session_attrs=read-write";
+const TARGET_READ_WRITE: &str = "target_session_attrs=read-write";
 /// Selects the primary in postgres.js, which uses the first occurrence of the option. Its version 3
 /// accepts a standby as `read-write`.
-const PRIMARY: &str = "target_session_attrs=primary";
+const TARGET_PRIMARY: &str = "target_session_attrs=primary";
 /// Primary selection and timeouts for pgJDBC. The driver caches each host's role for
 /// `hostRecheckSeconds` (10 by default) and does not try other hosts as primary during that time.
 const JDBC_OPTIONS: &str =
@@ -177,14 +177,14 @@ impl AppSecret {
                 .chain(elsewhere::hosts(store))
                 .collect(),
             service: format!("{}.{namespace}.svc", names::rw(&name)),
-            mount: format!("/etc/domicile/{name}"),
+            mount_path: format!("/etc/domicile/{name}"),
         }
     }
 
     /// Hashes the content without the password, together with the fingerprint of the CA bundle.
     #[must_use]
-    pub fn hash(&self, authority: &str) -> String {
-        hash(&json!([self.data("", ""), authority]))
+    pub fn hash(&self, ca_fingerprint: &str) -> String {
+        hash(&json!([self.data("", ""), ca_fingerprint]))
     }
 
     /// Returns the Secret's keys and values.
@@ -198,34 +198,34 @@ impl AppSecret {
             .collect::<Vec<_>>()
             .join(",");
         let (user, database, service) = (&self.username, &self.database, &self.service);
-        let secret = encoded(password);
-        let verified = format!("sslmode=verify-full&sslrootcert={}/ca.crt", self.mount);
+        let encoded_password = percent_encode(password);
+        let tls_options = format!("sslmode=verify-full&sslrootcert={}/ca.crt", self.mount_path);
         // A single host needs no primary selection, and some URI parsers reject a repeated option.
         let target = if self.hosts.len() > 1 {
-            format!("{PRIMARY}&{READ_WRITE}")
+            format!("{TARGET_PRIMARY}&{TARGET_READ_WRITE}")
         } else {
-            READ_WRITE.to_owned()
+            TARGET_READ_WRITE.to_owned()
         };
         let pairs = [
             ("username", user.clone()),
-            (PASSWORD, password.to_owned()),
+            (PASSWORD_KEY, password.to_owned()),
             ("database", database.clone()),
             ("host", service.clone()),
             ("port", port.to_string()),
             (
                 "uri",
                 format!(
-                    "postgresql://{user}:{secret}@{hosts}/{database}?{target}&{URI_OPTIONS}&{verified}"
+                    "postgresql://{user}:{encoded_password}@{hosts}/{database}?{target}&{URI_OPTIONS}&{tls_options}"
                 ),
             ),
             (
                 "database-url",
-                format!("postgresql://{user}:{secret}@{service}:{port}/{database}?{verified}"),
+                format!("postgresql://{user}:{encoded_password}@{service}:{port}/{database}?{tls_options}"),
             ),
             (
                 "jdbc-uri",
                 format!(
-                    "jdbc:postgresql://{hosts}/{database}?user={user}&password={secret}&{JDBC_OPTIONS}&{verified}"
+                    "jdbc:postgresql://{hosts}/{database}?user={user}&password={encoded_password}&{JDBC_OPTIONS}&{tls_options}"
                 ),
             ),
             ("hosts", hosts),
@@ -242,13 +242,13 @@ mod tests {
     use percent_encoding::percent_decode_str;
     use proptest::prelude::*;
 
-    fn wanted(hosts: &[&str]) -> AppSecret {
+    fn app_secret(hosts: &[&str]) -> AppSecret {
         AppSecret {
             username: "app".into(),
             database: "app".into(),
             hosts: hosts.iter().map(|h| (*h).to_owned()).collect(),
             service: "s-rw.ns.svc".into(),
-            mount: "/etc/domicile/s".into(),
+            mount_path: "/etc/domicile/s".into(),
         }
     }
 
@@ -264,16 +264,16 @@ mod tests {
         secret
     }
 
-    fn with(password: &[u8]) -> Secret {
-        let mut secret = secret(wanted(&["s-1.ns.svc"]).data("pw", "CA"));
+    fn secret_with_password(password: &[u8]) -> Secret {
+        let mut secret = secret(app_secret(&["s-1.ns.svc"]).data("pw", "CA"));
         let data = secret.data.as_mut().unwrap();
-        data.insert(PASSWORD.into(), ByteString(password.to_vec()));
+        data.insert(PASSWORD_KEY.into(), ByteString(password.to_vec()));
         secret
     }
 
     #[test]
-    fn each_key_says_what_its_drivers_read() {
-        let data = wanted(&["s-1.ns.svc", "s-2.ns.svc"]).data("S3cure/p@ss#1", "CA");
+    fn renders_connection_uri_for_each_driver() {
+        let data = app_secret(&["s-1.ns.svc", "s-2.ns.svc"]).data("S3cure/p@ss#1", "CA");
         let tls = "sslmode=verify-full&sslrootcert=/etc/domicile/s/ca.crt";
         assert_eq!(
             data["uri"],
@@ -294,70 +294,70 @@ mod tests {
             )
         );
         assert_eq!(data["password"], "S3cure/p@ss#1");
-        let alone = wanted(&["s-1.ns.svc"]).data("pw", "CA");
-        assert!(alone["uri"].contains("/app?target_session_attrs=read-write&connect_timeout"));
-        assert_eq!(data.len(), KEYS.len());
+        let single_host = app_secret(&["s-1.ns.svc"]).data("pw", "CA");
+        assert!(single_host["uri"].contains("/app?target_session_attrs=read-write&connect_timeout"));
+        assert_eq!(data.len(), REQUIRED_KEYS.len());
     }
 
     #[test]
-    fn a_password_that_a_person_has_set_is_taken_up() {
-        assert!(coherent(&with(b"pw"), None));
+    fn detects_manually_changed_credentials() {
+        assert!(is_consistent(&secret_with_password(b"pw"), None));
         // With a trailing newline from `echo`, the URIs are correct, but a client that reads the
         // key directly fails to authenticate.
-        assert!(!coherent(&with(b"pw\n"), None));
-        assert!(!coherent(&with(b"other"), None));
-        assert!(!coherent(&with(b""), None));
-        assert!(!coherent(&with(b"pw"), Some("named")));
-        assert!(coherent(&with(b"pw"), Some("pw")));
+        assert!(!is_consistent(&secret_with_password(b"pw\n"), None));
+        assert!(!is_consistent(&secret_with_password(b"other"), None));
+        assert!(!is_consistent(&secret_with_password(b""), None));
+        assert!(!is_consistent(&secret_with_password(b"pw"), Some("named")));
+        assert!(is_consistent(&secret_with_password(b"pw"), Some("pw")));
         // A prefix of the password in the URIs.
-        assert!(!coherent(&with(b"p"), None));
-        let mut renamed = with(b"pw");
+        assert!(!is_consistent(&secret_with_password(b"p"), None));
+        let mut renamed = secret_with_password(b"pw");
         let data = renamed.data.as_mut().unwrap();
         data.insert("username".into(), ByteString(b"other".to_vec()));
-        assert!(!coherent(&renamed, None));
-        assert_eq!(password(&with(b"pw\r\n"), PASSWORD), Ok(Some("pw".into())));
-        assert_eq!(password(&with(b"\n"), PASSWORD), Ok(None));
-        assert_eq!(password(&with(b"pw"), "none"), Ok(None));
+        assert!(!is_consistent(&renamed, None));
+        assert_eq!(read_password(&secret_with_password(b"pw\r\n"), PASSWORD_KEY), Ok(Some("pw".into())));
+        assert_eq!(read_password(&secret_with_password(b"\n"), PASSWORD_KEY), Ok(None));
+        assert_eq!(read_password(&secret_with_password(b"pw"), "none"), Ok(None));
     }
 
     #[test]
-    fn what_cannot_be_a_password_is_said_and_never_replaced() {
+    fn reports_invalid_password_without_replacing_it() {
         for bytes in [&b"p\xffw"[..], b"p\0w"] {
-            let secret = with(bytes);
-            let unusable = Unusable::of(None, Some(&secret)).unwrap();
-            assert!(!unusable.goes_on);
-            assert!(unusable.words.contains("Secret s-app, key password"));
+            let secret = secret_with_password(bytes);
+            let unusable = UnusablePassword::detect(None, Some(&secret)).unwrap();
+            assert!(!unusable.has_fallback);
+            assert!(unusable.message.contains("Secret s-app, key password"));
         }
         let missing = Err("missing".to_owned());
-        for (existing, goes_on) in [
-            (Some(with(b"pw")), true),
-            (Some(with(b"p\0w")), false),
+        for (existing, has_fallback) in [
+            (Some(secret_with_password(b"pw")), true),
+            (Some(secret_with_password(b"p\0w")), false),
             (None, false),
         ] {
-            let unusable = Unusable::of(Some(&missing), existing.as_ref()).unwrap();
-            assert_eq!(unusable.goes_on, goes_on);
+            let unusable = UnusablePassword::detect(Some(&missing), existing.as_ref()).unwrap();
+            assert_eq!(unusable.has_fallback, has_fallback);
         }
-        assert_eq!(Unusable::of(None, Some(&with(b"pw"))), None);
-        assert_eq!(Unusable::of(Some(&Ok("new".into())), None), None);
+        assert_eq!(UnusablePassword::detect(None, Some(&secret_with_password(b"pw"))), None);
+        assert_eq!(UnusablePassword::detect(Some(&Ok("new".into())), None), None);
     }
 
     proptest! {
         /// Every password survives a round trip through each URI and cannot be mistaken for another
         /// URI component.
         #[test]
-        fn a_uri_carries_any_password(password in "\\PC{1,40}") {
-            let data = wanted(&["s-1.ns.svc", "s-2.ns.svc"]).data(&password, "CA");
+        fn any_password_round_trips_through_uris(password in "\\PC{1,40}") {
+            let data = app_secret(&["s-1.ns.svc", "s-2.ns.svc"]).data(&password, "CA");
             for (key, before, after) in [
                 ("uri", "postgresql://app:", "@s-1.ns.svc"),
                 ("database-url", "postgresql://app:", "@s-rw.ns.svc"),
                 ("jdbc-uri", "user=app&password=", "&"),
             ] {
                 let (_, rest) = data[key].split_once(before).unwrap();
-                let (carried, _) = rest.split_once(after).unwrap();
-                prop_assert!(carried.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._~%".contains(&b)));
-                prop_assert_eq!(percent_decode_str(carried).decode_utf8().unwrap(), password.as_str());
+                let (embedded, _) = rest.split_once(after).unwrap();
+                prop_assert!(embedded.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._~%".contains(&b)));
+                prop_assert_eq!(percent_decode_str(embedded).decode_utf8().unwrap(), password.as_str());
             }
-            prop_assert!(coherent(&secret(data), None));
+            prop_assert!(is_consistent(&secret(data), None));
         }
     }
 }

@@ -15,13 +15,13 @@ use serde_json::{Value, json};
 
 use std::collections::BTreeMap;
 
-use super::failover_events::Announcement;
-use super::step::{Object, Step};
-use super::stores::Stores;
-use super::tolerated_copies::Mark;
-use crate::common::context::{Context, bounded, words};
+use super::failover_events::FailoverEvent;
+use super::step::{ObjectKind, Step};
+use super::stores::StoreControllerState;
+use super::tolerated_copies::ViolationMark;
+use crate::common::context::{Context, call_api, format_error};
 use crate::common::owned_objects::{
-    ACTION, OwnedObjects, REPORTER, already_exists, is_conflict, is_invalid, is_not_found, short,
+    EVENT_ACTION, OwnedObjects, EVENT_REPORTER, is_already_exists, is_conflict, is_invalid, is_not_found, truncate_note,
 };
 use domicile_api::conditions::{event_reasons, reasons};
 use domicile_api::{PrivacyDataStore, labels, names};
@@ -37,49 +37,49 @@ mod secrets;
 /// existing application Secret, or a step that only affects clients. Otherwise a quota could
 /// eventually prevent certificate renewal for the other instances.
 pub async fn apply(
-    stores: &Stores,
+    stores: &StoreControllerState,
     store: &PrivacyDataStore,
     steps: &[Step],
 ) -> Result<(), ApplyError> {
     let ctx = &*stores.ctx;
-    let writer = Writer {
+    let executor = StepExecutor {
         stores,
         ctx,
         store,
         namespace: store.namespace().unwrap_or_default(),
         name: store.name_any(),
-        owned: OwnedObjects::of(ctx, store, "store", labels::STORE),
+        owned: OwnedObjects::new(ctx, store, "store", labels::STORE),
     };
-    let mut refused = None;
+    let mut deferred_error = None;
     for step in steps {
-        tracing::info!(store = %writer.name, namespace = %writer.namespace, step = %step, "applying a reconciliation step");
-        match writer.run(step).await {
+        tracing::info!(store = %executor.name, namespace = %executor.namespace, step = %step, "applying a reconciliation step");
+        match executor.execute(step).await {
             Ok(()) => {}
             Err(source) => {
                 let error = ApplyError::new(step.to_string(), source);
-                let pod = matches!(step, Step::Create(Object::Pod, _));
+                let creates_pod = matches!(step, Step::Create(ObjectKind::Pod, _));
                 // Applications keep using the existing Secret, so certificates and pods must not
                 // wait for it.
-                let kept = matches!(step, Step::WriteAppSecret(_))
+                let has_previous_secret = matches!(step, Step::WriteAppSecret(_))
                     && error.reason != reasons::NAME_TAKEN
-                    && writer.has_app_secret().await;
+                    && executor.has_app_secret().await;
                 // Some errors, such as resource requests above the limits, appear only when the pod
                 // is created.
-                let refusal =
-                    pod && (error.reason == reasons::REFUSED || is_invalid(&error.source));
-                if !(kept || refusal || step.is_for_clients(&writer.name)) {
+                let pod_rejected =
+                    creates_pod && (error.reason == reasons::REFUSED || is_invalid(&error.source));
+                if !(has_previous_secret || pod_rejected || step.is_client_access_only(&executor.name)) {
                     return Err(error);
                 }
-                refused.get_or_insert(error);
+                deferred_error.get_or_insert(error);
             }
         }
     }
-    refused.map_or(Ok(()), Err)
+    deferred_error.map_or(Ok(()), Err)
 }
 
 /// Executes the steps for one store.
-struct Writer<'a> {
-    stores: &'a Stores,
+struct StepExecutor<'a> {
+    stores: &'a StoreControllerState,
     ctx: &'a Context,
     store: &'a PrivacyDataStore,
     namespace: String,
@@ -87,8 +87,8 @@ struct Writer<'a> {
     owned: OwnedObjects<'a>,
 }
 
-impl Writer<'_> {
-    async fn run(&self, step: &Step) -> anyhow::Result<()> {
+impl StepExecutor<'_> {
+    async fn execute(&self, step: &Step) -> anyhow::Result<()> {
         match step {
             Step::AddFinalizer => {
                 self.owned
@@ -99,36 +99,36 @@ impl Writer<'_> {
             Step::RecordPrimary {
                 name,
                 term,
-                instead_of,
+                previous: expected_primary,
             } => {
-                self.record_primary(name, *term, instead_of.as_deref())
+                self.record_primary(name, *term, expected_primary.as_deref())
                     .await
             }
-            Step::MoveClaim {
+            Step::SetPvcZone {
                 name,
                 uid,
-                version,
+                resource_version: version,
                 zone,
-            } => self.move_claim(name, uid, version, zone).await,
-            Step::DiscardClaim { name, uid, version } => {
-                self.discard_claim(name, uid, version).await
+            } => self.set_pvc_zone(name, uid, version, zone).await,
+            Step::DeleteUnboundPvc { name, uid, resource_version: version } => {
+                self.delete_unbound_pvc(name, uid, version).await
             }
-            Step::EnlargeVolume { name, uid, size } => {
-                self.enlarge_volume(name, uid, size).await;
+            Step::ExpandPvc { name, uid, size } => {
+                self.expand_pvc(name, uid, size).await;
                 Ok(())
             }
-            Step::CreateAuthority => self.create_authority().await,
-            Step::AnnounceAuthority { switch_after } => self.announce(*switch_after).await,
-            Step::SwitchAuthority { next } => self.switch_authority(next).await,
-            Step::RetireAuthorities { active } => self.retire_authorities(active).await,
-            Step::Entrust { instance } => self.entrust(instance).await,
+            Step::CreateCa => self.create_ca().await,
+            Step::AddNextCa { switch_after } => self.add_next_ca(*switch_after).await,
+            Step::ActivateNextCa { next } => self.activate_next_ca(next).await,
+            Step::RetireOldCas { active } => self.retire_old_cas(active).await,
+            Step::UpdateCaBundle { instance } => self.update_ca_bundle(instance).await,
             Step::IssueCertificate { instance, names } => {
                 self.issue_certificate(instance, names).await
             }
             Step::WriteAppSecret(secret) => self.write_app_secret(secret).await,
-            Step::WriteWaySecret(secret) => self.write_way_secret(secret).await,
+            Step::WriteVariantSecret(secret) => self.write_variant_secret(secret).await,
             Step::WriteRoleSecret(secret) => self.write_role_secret(secret).await,
-            Step::HandOverPasswords => self.hand_over_passwords().await,
+            Step::SyncRolePasswords => self.sync_role_passwords().await,
             Step::WriteWitnessSecret => self.write_witness_secret().await,
             Step::Create(object, value) => self.owned.create(&Self::resource(*object), value).await,
             Step::Update(kind, object) => self.update(&kind.resource(), object).await,
@@ -136,34 +136,34 @@ impl Writer<'_> {
                 self.owned.delete(&Self::resource(*object), name, uid).await
             }
             Step::Fence { name, uid } => self.owned.fence(name, uid).await,
-            Step::MarkPrimaryVolume { name, uid, term } => {
-                self.mark_primary_volume(name, uid, *term).await
+            Step::AnnotatePrimaryPvc { name, uid, term } => {
+                self.annotate_primary_pvc(name, uid, *term).await
             }
-            Step::MarkClaim { name, uid, mark } => {
-                self.annotate_claim(name, uid, &BTreeMap::from(Mark::annotations(*mark)))
+            Step::AnnotateViolation { name, uid, mark } => {
+                self.annotate_pvc(name, uid, &BTreeMap::from(ViolationMark::annotations(*mark)))
                     .await
             }
-            Step::KeepVolume { name, uid } => {
-                self.annotate_claim(name, uid, &BTreeMap::from([(labels::SPARE, None)]))
+            Step::MakePvcPermanent { name, uid } => {
+                self.annotate_pvc(name, uid, &BTreeMap::from([(labels::SPARE, None)]))
                     .await
             }
-            Step::Tell {
+            Step::EmitEvent {
                 reason,
                 warning,
                 note,
             } => {
-                self.owned.tell(reason, *warning, note).await;
+                self.owned.emit_event(reason, *warning, note).await;
                 Ok(())
             }
-            Step::AnnounceFailover(failover) => self.announce_failover(failover).await,
+            Step::EmitFailoverEvent(failover) => self.emit_failover_event(failover).await,
             Step::RemoveAnnotation { name, value } => {
                 self.owned.remove_annotation(name, value).await
             }
-            Step::ForgetInstance { name } => self.forget_instance(name).await,
+            Step::RemoveInstanceStatus { name } => self.remove_instance_status(name).await,
         }
     }
 
-    fn api_of_stores(&self) -> Api<PrivacyDataStore> {
+    fn store_api(&self) -> Api<PrivacyDataStore> {
         Api::namespaced(self.ctx.client.clone(), &self.namespace)
     }
 
@@ -175,18 +175,18 @@ impl Writer<'_> {
         &self,
         name: &str,
         term: i64,
-        instead_of: Option<&str>,
+        expected_primary: Option<&str>,
     ) -> anyhow::Result<()> {
         // Compare and swap, so that two operator replicas, or a stale one, cannot both choose a
         // bootstrap primary.
-        let current = bounded("read the store", self.api_of_stores().get(&self.name)).await?;
+        let current = call_api("read the store", self.store_api().get(&self.name)).await?;
         anyhow::ensure!(
             current.uid() == self.store.uid(),
             "the store was deleted and recreated under the same name"
         );
-        let on_record = current.status.as_ref().and_then(|s| s.primary.as_deref());
+        let recorded_primary = current.status.as_ref().and_then(|s| s.primary.as_deref());
         anyhow::ensure!(
-            on_record == instead_of,
+            recorded_primary == expected_primary,
             "another operator replica has already recorded a primary"
         );
         let patch = json!({
@@ -197,43 +197,43 @@ impl Writer<'_> {
             field_manager: Some(names::OPERATOR_FIELD_MANAGER.to_owned()),
             ..Default::default()
         };
-        bounded(
+        call_api(
             "record the primary",
-            self.api_of_stores()
+            self.store_api()
                 .patch_status(&self.name, &params, &Patch::Merge(patch)),
         )
         .await?;
         Ok(())
     }
 
-    fn resource(object: Object) -> ApiResource {
+    fn resource(object: ObjectKind) -> ApiResource {
         match object {
-            Object::Pod => ApiResource::erase::<Pod>(&()),
-            Object::Claim => ApiResource::erase::<PersistentVolumeClaim>(&()),
-            Object::Secret => ApiResource::erase::<Secret>(&()),
-            Object::Child(kind) => kind.resource(),
+            ObjectKind::Pod => ApiResource::erase::<Pod>(&()),
+            ObjectKind::Claim => ApiResource::erase::<PersistentVolumeClaim>(&()),
+            ObjectKind::Secret => ApiResource::erase::<Secret>(&()),
+            ObjectKind::Child(kind) => kind.resource(),
         }
     }
 
-    fn api(&self, object: Object) -> Api<DynamicObject> {
+    fn api(&self, object: ObjectKind) -> Api<DynamicObject> {
         self.owned.api(&Self::resource(object))
     }
 
-    async fn update(&self, resource: &ApiResource, wanted: &DynamicObject) -> anyhow::Result<()> {
-        let mut wanted = wanted.clone();
+    async fn update(&self, resource: &ApiResource, desired: &DynamicObject) -> anyhow::Result<()> {
+        let mut desired = desired.clone();
         if resource.kind == "EndpointSlice" {
             // The primary manages the endpoints.
-            if let Value::Object(data) = &mut wanted.data {
+            if let Value::Object(data) = &mut desired.data {
                 data.remove("endpoints");
             }
         }
-        self.owned.update(resource, &wanted).await
+        self.owned.update(resource, &desired).await
     }
 
-    async fn mark_primary_volume(&self, name: &str, uid: &str, term: i64) -> anyhow::Result<()> {
+    async fn annotate_primary_pvc(&self, name: &str, uid: &str, term: i64) -> anyhow::Result<()> {
         let patch = json!({ "metadata": { "uid": uid, "annotations": { labels::PRIMARY_TERM: term.to_string() } } });
-        let api = self.api(Object::Claim);
-        bounded(
+        let api = self.api(ObjectKind::Claim);
+        call_api(
             "annotate the PVC of the primary",
             api.patch(name, &PatchParams::default(), &Patch::Merge(patch)),
         )
@@ -241,15 +241,15 @@ impl Writer<'_> {
         Ok(())
     }
 
-    async fn annotate_claim(
+    async fn annotate_pvc(
         &self,
         name: &str,
         uid: &str,
         annotations: &BTreeMap<&str, Option<String>>,
     ) -> anyhow::Result<()> {
         let patch = json!({ "metadata": { "uid": uid, "annotations": annotations } });
-        let api = self.api(Object::Claim);
-        bounded(
+        let api = self.api(ObjectKind::Claim);
+        call_api(
             "annotate the PVC",
             api.patch(name, &PatchParams::default(), &Patch::Merge(patch)),
         )
@@ -257,7 +257,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    async fn move_claim(
+    async fn set_pvc_zone(
         &self,
         name: &str,
         uid: &str,
@@ -267,8 +267,8 @@ impl Writer<'_> {
         let patch = json!({
             "metadata": { "uid": uid, "resourceVersion": version, "labels": { labels::ZONE: zone } },
         });
-        let api = self.api(Object::Claim);
-        bounded(
+        let api = self.api(ObjectKind::Claim);
+        call_api(
             "update the zone label of the PVC",
             api.patch(name, &PatchParams::default(), &Patch::Merge(patch)),
         )
@@ -276,7 +276,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    async fn discard_claim(&self, name: &str, uid: &str, version: &str) -> anyhow::Result<()> {
+    async fn delete_unbound_pvc(&self, name: &str, uid: &str, version: &str) -> anyhow::Result<()> {
         let params = DeleteParams {
             preconditions: Some(Preconditions {
                 uid: Some(uid.to_owned()),
@@ -284,12 +284,12 @@ impl Writer<'_> {
             }),
             ..DeleteParams::default()
         };
-        let done = bounded(
+        let result = call_api(
             "delete the unbound PVC",
-            self.api(Object::Claim).delete(name, &params),
+            self.api(ObjectKind::Claim).delete(name, &params),
         )
         .await;
-        match done {
+        match result {
             // A conflict can mean that the PVC has just been bound, in which case it is kept.
             Err(error) if !is_not_found(&error) && !is_conflict(&error) => Err(error),
             _ => Ok(()),
@@ -299,63 +299,63 @@ impl Writer<'_> {
     /// Requests a larger size for a PVC. A failure, for example from a quota or a driver without
     /// expansion support, only emits an event, because the store keeps serving with its current
     /// volume.
-    async fn enlarge_volume(&self, name: &str, uid: &str, size: &str) {
+    async fn expand_pvc(&self, name: &str, uid: &str, size: &str) {
         let patch = json!({
             "metadata": { "uid": uid }, "spec": { "resources": { "requests": { "storage": size } } },
         });
-        let api = self.api(Object::Claim);
-        let done = bounded(
+        let api = self.api(ObjectKind::Claim);
+        let result = call_api(
             "update the storage request",
             api.patch(name, &PatchParams::default(), &Patch::Merge(patch)),
         )
         .await;
-        if let Err(error) = done {
-            let note = format!("failed to expand PVC {name} to {size}: {}", words(&error));
+        if let Err(error) = result {
+            let note = format!("failed to expand PVC {name} to {size}: {}", format_error(&error));
             tracing::warn!(store = %self.name, namespace = %self.namespace, error = note, "failed to expand a PVC");
             self.owned
-                .tell(reasons::VOLUME_CANNOT_GROW, true, &note)
+                .emit_event(reasons::VOLUME_CANNOT_GROW, true, &note)
                 .await;
         }
     }
 
     /// Creates the failover event. Its name is deterministic, so that another replica or a
     /// restarted operator does not create a duplicate.
-    async fn announce_failover(&self, failover: &Announcement) -> anyhow::Result<()> {
+    async fn emit_failover_event(&self, failover: &FailoverEvent) -> anyhow::Result<()> {
         let event = json!({
             "apiVersion": "events.k8s.io/v1", "kind": "Event",
             "metadata": { "name": failover.name, "namespace": self.namespace },
             "type": if failover.warning { "Warning" } else { "Normal" },
-            "reason": event_reasons::FAILOVER, "action": ACTION, "note": short(&failover.note),
+            "reason": event_reasons::FAILOVER, "action": EVENT_ACTION, "note": truncate_note(&failover.note),
             "eventTime": MicroTime(jiff::Timestamp::now()),
-            "reportingController": REPORTER, "reportingInstance": self.ctx.identity,
+            "reportingController": EVENT_REPORTER, "reportingInstance": self.ctx.identity,
             "regarding": self.store.object_ref(&()),
         });
         let events: Api<Event> = Api::namespaced(self.ctx.client.clone(), &self.namespace);
         let event: Event = serde_json::from_value(event)?;
-        match bounded(
+        match call_api(
             "create the event",
             events.create(&PostParams::default(), &event),
         )
         .await
         {
-            Err(error) if !already_exists(&error) => {
-                tracing::warn!(store = %self.name, namespace = %self.namespace, error = words(&error), "failed to record a \
+            Err(error) if !is_already_exists(&error) => {
+                tracing::warn!(store = %self.name, namespace = %self.namespace, error = format_error(&error), "failed to record a \
                      Kubernetes event");
             }
             _ => {
                 let uid = self.store.uid().unwrap_or_default();
-                self.stores.remember_announced(&uid, failover.term);
+                self.stores.record_reported_failover(&uid, failover.term);
             }
         }
         Ok(())
     }
 
-    async fn forget_instance(&self, name: &str) -> anyhow::Result<()> {
+    async fn remove_instance_status(&self, name: &str) -> anyhow::Result<()> {
         let empty = json!({ "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore", "status": {} });
         let params = PatchParams::apply(&names::instance_field_manager(name)).force();
-        bounded(
+        call_api(
             "remove the instance from the status",
-            self.api_of_stores()
+            self.store_api()
                 .patch_status(&self.name, &params, &Patch::Apply(empty)),
         )
         .await?;

@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 use super::child_kinds::ChildKind;
-use super::nodes::{Witnesses, affinity};
+use super::nodes::{NodeRequirements, pod_affinity};
 use crate::common::object_parts::{
-    container_security, finish, pod_security, port_rule, resources, schedule,
+    container_security, to_hashed_object, pod_security, port_rule, resources, set_scheduling,
 };
 use crate::common::settings::Settings;
 use domicile_api::names::{self, env, paths};
@@ -19,10 +19,10 @@ use domicile_api::privacy_data_store::{AgreedConfiguration, Durability, Resource
 use domicile_api::{GROUP, PrivacyDataStore, VERSION, labels, parameters};
 use domicile_rules::placement::Placed;
 
-pub use crate::common::object_parts::{HASH, hash};
+pub use crate::common::object_parts::{HASH_ANNOTATION, hash};
 
 /// The init container's mount path for the volume that the main container mounts at [`paths::BIN`].
-const INJECT: &str = "/inject";
+const INJECT_DIR: &str = "/inject";
 
 /// Returns the labels that every object of a store carries.
 #[must_use]
@@ -38,7 +38,7 @@ pub fn store_labels(store: &PrivacyDataStore) -> BTreeMap<String, String> {
 
 /// Returns the owner reference through which a store's objects are garbage-collected with it.
 #[must_use]
-pub fn owner(store: &PrivacyDataStore) -> Value {
+pub fn owner_reference(store: &PrivacyDataStore) -> Value {
     json!({
         "apiVersion": format!("{GROUP}/{VERSION}"), "kind": "PrivacyDataStore",
         "name": store.name_any(), "uid": store.uid().unwrap_or_default(),
@@ -48,16 +48,16 @@ pub fn owner(store: &PrivacyDataStore) -> Value {
 
 /// Returns the metadata of an object that the store owns.
 #[must_use]
-pub fn metadata(store: &PrivacyDataStore, name: &str, extra: &[(&str, &str)]) -> Value {
-    let mut all = store_labels(store);
-    all.extend(
-        extra
+pub fn metadata(store: &PrivacyDataStore, name: &str, extra_labels: &[(&str, &str)]) -> Value {
+    let mut object_labels = store_labels(store);
+    object_labels.extend(
+        extra_labels
             .iter()
             .map(|(k, v)| ((*k).to_owned(), (*v).to_owned())),
     );
     json!({
         "name": name, "namespace": store.namespace().unwrap_or_default(),
-        "labels": all, "ownerReferences": [owner(store)],
+        "labels": object_labels, "ownerReferences": [owner_reference(store)],
     })
 }
 
@@ -75,7 +75,7 @@ pub fn children(
     let account = names::instance_account(&name);
     let selector = json!({ labels::STORE: name, labels::MANAGED_BY: labels::MANAGED_BY_VALUE });
     let postgres = json!({ "name": "postgres", "port": names::POSTGRES_PORT, "targetPort": names::POSTGRES_PORT, "protocol": "TCP" });
-    let mut all = vec![
+    let mut objects = vec![
         (
             ChildKind::ServiceAccount,
             json!({ "metadata": metadata(store, &account, &[]), "automountServiceAccountToken": false }),
@@ -111,19 +111,19 @@ pub fn children(
         // The witness ConfigMap is created empty, and the instances manage its content. An odd
         // number of instances needs it too: when one of three is removed, the other two must not
         // depend on each other.
-        all.push((
+        objects.push((
             ChildKind::ConfigMap,
             json!({ "metadata": metadata(store, &names::witness(&name), &[]) }),
         ));
     }
-    if settings.open_network {
+    if settings.create_network_policies {
         let mut peers = json!({ "ports": [port_rule(names::PEER_PORT)] });
         // Peers in other clusters connect through a gateway and are authenticated by their
         // certificates.
         if store.spec.other_clusters().is_empty() {
             peers["from"] = json!([{ "podSelector": { "matchLabels": selector } }]);
         }
-        all.push((
+        objects.push((
             ChildKind::NetworkPolicy,
             json!({
                 "metadata": metadata(store, &name, &[]),
@@ -142,20 +142,20 @@ pub fn children(
             }),
         ));
         if store.spec.backup.is_some() {
-            let drills =
+            let restore_test_labels =
                 json!({ labels::DRILL_OF: name, labels::MANAGED_BY: labels::MANAGED_BY_VALUE });
-            all.push((
+            objects.push((
                 ChildKind::NetworkPolicy,
                 json!({
                     "metadata": metadata(store, &names::drill_policy(&name), &[]),
                     // Restore tests need no ingress, and their bucket can be anywhere.
-                    "spec": { "podSelector": { "matchLabels": drills }, "policyTypes": ["Ingress", "Egress"], "egress": [{}] },
+                    "spec": { "podSelector": { "matchLabels": restore_test_labels }, "policyTypes": ["Ingress", "Egress"], "egress": [{}] },
                 }),
             ));
         }
     }
     for service in [names::rw(&name), names::ro(&name)] {
-        all.push((
+        objects.push((
             ChildKind::Service,
             json!({
                 // No selector: the primary writes the endpoints itself, so that a failover does not
@@ -164,7 +164,7 @@ pub fn children(
                 "spec": { "type": "ClusterIP", "ports": [postgres] },
             }),
         ));
-        all.push((
+        objects.push((
             ChildKind::EndpointSlice,
             json!({
                 "metadata": metadata(store, &service, &[
@@ -177,11 +177,11 @@ pub fn children(
             }),
         ));
     }
-    for place in placed {
-        let instance = names::instance(&name, place.slot);
+    for placement in placed {
+        let instance = names::instance(&name, placement.slot);
         let mut selector = selector.clone();
         selector[labels::INSTANCE] = json!(instance);
-        all.push((ChildKind::Service, json!({
+        objects.push((ChildKind::Service, json!({
             "metadata": metadata(store, &instance, &[(labels::INSTANCE, &instance)]),
             "spec": {
                 // Publish unready pods: a standby must be reachable to become ready, and a client
@@ -191,21 +191,21 @@ pub fn children(
             },
         })));
     }
-    all.into_iter()
-        .map(|(kind, value)| (kind, finish(&kind.resource(), value)))
+    objects.into_iter()
+        .map(|(kind, value)| (kind, to_hashed_object(&kind.resource(), value)))
         .collect()
 }
 
 /// Returns whether evicting any instance would block commits, which is the case for two instances
 /// with `Required` durability.
 #[must_use]
-pub fn needs_all(store: &PrivacyDataStore) -> bool {
+pub fn commits_need_all_instances(store: &PrivacyDataStore) -> bool {
     let total: i32 = store.spec.instances_everywhere();
     total == 2 && store.spec.durability == Durability::Required
 }
 
 /// Advice on how to drain a node that runs one of two required instances.
-pub const SPARE_ONE: &str =
+pub const DRAIN_ADVICE: &str =
     "add an instance to the store's placement, or temporarily set its spec.durability to Preferred";
 
 /// Builds the PodDisruptionBudget.
@@ -218,26 +218,26 @@ fn disruption_budget(
     evictable: bool,
     selector: &Value,
 ) -> Value {
-    let (at_least, unready, words) = if needs_all(store) {
-        let words = format!(
-            "commits require both instances, so neither can be evicted: before you drain a node, {SPARE_ONE}"
+    let (min_available, unhealthy_policy, explanation) = if commits_need_all_instances(store) {
+        let explanation = format!(
+            "commits require both instances, so neither can be evicted: before you drain a node, {DRAIN_ADVICE}"
         );
         // An unready instance acknowledges no commits, so it must not block a drain.
-        (total, "AlwaysAllow", words)
+        (total, "AlwaysAllow", explanation)
     } else if !evictable {
-        let words = "only one instance is evicted at a time across all Kubernetes clusters: an instance can be evicted once its node \
+        let explanation = "only one instance is evicted at a time across all Kubernetes clusters: an instance can be evicted once its node \
             is cordoned and its cluster is next in turn";
-        (total, "IfHealthyBudget", words.to_owned())
+        (total, "IfHealthyBudget", explanation.to_owned())
     } else {
-        let words = "one instance at a time is evicted, while all others are ready";
-        ((total - 1).max(0), "IfHealthyBudget", words.to_owned())
+        let explanation = "one instance at a time is evicted, while all others are ready";
+        ((total - 1).max(0), "IfHealthyBudget", explanation.to_owned())
     };
     let mut metadata = metadata(store, &store.name_any(), &[]);
-    metadata["annotations"] = json!({ labels::EXPLANATION: words });
+    metadata["annotations"] = json!({ labels::EXPLANATION: explanation });
     json!({
         "metadata": metadata,
         "spec": {
-            "minAvailable": at_least, "unhealthyPodEvictionPolicy": unready,
+            "minAvailable": min_available, "unhealthyPodEvictionPolicy": unhealthy_policy,
             "selector": { "matchLabels": selector },
         },
     })
@@ -248,15 +248,15 @@ fn disruption_budget(
 /// The PVC has no owner reference, so it outlives the store. If the deletion policy requires it,
 /// the operator deletes the PVC by name and UID.
 #[must_use]
-pub fn claim(store: &PrivacyDataStore, place: &Placed, primary_term: Option<i64>) -> Value {
-    let instance = names::instance(&store.name_any(), place.slot);
+pub fn pvc(store: &PrivacyDataStore, placement: &Placed, primary_term: Option<i64>) -> Value {
+    let instance = names::instance(&store.name_any(), placement.slot);
     let mut metadata = metadata(
         store,
         &instance,
         &[
             (labels::INSTANCE, &instance),
-            (labels::REGION, &place.region),
-            (labels::ZONE, &place.zone),
+            (labels::REGION, &placement.region),
+            (labels::ZONE, &placement.zone),
         ],
     );
     if let Value::Object(map) = &mut metadata {
@@ -280,13 +280,13 @@ pub fn claim(store: &PrivacyDataStore, place: &Placed, primary_term: Option<i64>
 
 /// Returns the hash of the pod template. A running pod with another hash is outdated.
 #[must_use]
-pub fn pod_hash(store: &PrivacyDataStore, place: &Placed, settings: &Settings) -> String {
+pub fn pod_hash(store: &PrivacyDataStore, placement: &Placed, settings: &Settings) -> String {
     hash(&pod_spec(
         store,
-        place,
+        placement,
         settings,
         false,
-        &Witnesses::default(),
+        &NodeRequirements::default(),
     ))
 }
 
@@ -304,34 +304,34 @@ pub fn parameters_hash(store: &PrivacyDataStore) -> String {
 #[must_use]
 pub fn pod(
     store: &PrivacyDataStore,
-    place: &Placed,
+    placement: &Placed,
     settings: &Settings,
-    bound: bool,
-    witnesses: &Witnesses,
+    pvc_bound: bool,
+    node_requirements: &NodeRequirements,
 ) -> Value {
-    let instance = names::instance(&store.name_any(), place.slot);
+    let instance = names::instance(&store.name_any(), placement.slot);
     let mut metadata = metadata(
         store,
         &instance,
         &[
             (labels::INSTANCE, &instance),
-            (labels::REGION, &place.region),
+            (labels::REGION, &placement.region),
         ],
     );
     metadata["annotations"] = json!({
-        labels::TEMPLATE_HASH: pod_hash(store, place, settings),
+        labels::TEMPLATE_HASH: pod_hash(store, placement, settings),
         labels::PARAMETERS_HASH: parameters_hash(store),
-        labels::NODES_HASH: witnesses.hash(&place.region),
+        labels::NODES_HASH: node_requirements.hash(&placement.region),
     });
     json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": metadata,
-        "spec": pod_spec(store, place, settings, bound, witnesses),
+        "spec": pod_spec(store, placement, settings, pvc_bound, node_requirements),
     })
 }
 
 /// Passes the ID of the volume's disk to the pod. The ID is excluded from the pod hash because it
 /// is known only once the volume exists.
-pub fn tell_disk(pod: &mut Value, disk: &str) {
+pub fn set_disk_env(pod: &mut Value, disk: &str) {
     if let Some(env) = pod["spec"]["containers"][0]["env"].as_array_mut() {
         env.push(json!({ "name": env::DISK, "value": disk }));
     }
@@ -339,14 +339,14 @@ pub fn tell_disk(pod: &mut Value, disk: &str) {
 
 fn pod_spec(
     store: &PrivacyDataStore,
-    place: &Placed,
+    placement: &Placed,
     settings: &Settings,
-    bound: bool,
-    witnesses: &Witnesses,
+    pvc_bound: bool,
+    node_requirements: &NodeRequirements,
 ) -> Value {
     let name = store.name_any();
-    let instance = names::instance(&name, place.slot);
-    let mut security = pod_security(settings.user(names::POD_UID));
+    let instance = names::instance(&name, placement.slot);
+    let mut security = pod_security(settings.run_as_user(names::POD_UID));
     security["fsGroupChangePolicy"] = json!("OnRootMismatch");
     let mut spec = json!({
         "hostname": instance,
@@ -358,18 +358,18 @@ fn pod_spec(
         // shutdown (10 s).
         "terminationGracePeriodSeconds": 75,
         "securityContext": security,
-        "affinity": affinity(store, place, bound, witnesses),
+        "affinity": pod_affinity(store, placement, pvc_bound, node_requirements),
         "topologySpreadConstraints": [{
             "topologyKey": labels::NODE_HOSTNAME, "maxSkew": 1,
             // Strict only while the PVC is unbound. An existing volume determines the node, so a
             // strict constraint could keep the pod from ever starting again after another node
             // joins.
-            "whenUnsatisfiable": if bound { "ScheduleAnyway" } else { "DoNotSchedule" },
+            "whenUnsatisfiable": if pvc_bound { "ScheduleAnyway" } else { "DoNotSchedule" },
             "nodeAffinityPolicy": "Honor", "nodeTaintsPolicy": "Honor",
-            "labelSelector": { "matchLabels": { labels::STORE: name, labels::REGION: place.region } },
+            "labelSelector": { "matchLabels": { labels::STORE: name, labels::REGION: placement.region } },
         }],
-        "initContainers": [install(store.spec.resources.as_ref(), settings)],
-        "containers": [container(store, &instance)],
+        "initContainers": [install_container(store.spec.resources.as_ref(), settings)],
+        "containers": [postgres_container(store, &instance)],
         "volumes": [
             { "name": "data", "persistentVolumeClaim": { "claimName": instance } },
             // Several times the size of the binary. If the limit is exceeded, the kubelet evicts
@@ -396,14 +396,14 @@ fn pod_spec(
         ],
     });
     // Added only when needed, so that the pod hash of other stores does not change.
-    if asks_bucket(store)
+    if needs_witness_bucket(store)
         && let Some(volumes) = spec["volumes"].as_array_mut()
     {
         let secret =
             json!({ "secretName": names::witness(&name), "defaultMode": 0o440, "optional": true });
         volumes.push(json!({ "name": "witness", "secret": secret }));
     }
-    admit(&mut spec, store, settings);
+    apply_pod_settings(&mut spec, store, settings);
     spec
 }
 
@@ -412,19 +412,19 @@ fn pod_spec(
 /// They do for as long as the witness votes, even after it is removed from the spec, because they
 /// may need its vote to agree on the removal.
 #[must_use]
-pub fn asks_bucket(store: &PrivacyDataStore) -> bool {
-    let agreed = store.status.as_ref().and_then(|s| s.configuration.as_ref());
-    store.spec.witness.is_some() || agreed.is_some_and(AgreedConfiguration::has_witness_in_bucket)
+pub fn needs_witness_bucket(store: &PrivacyDataStore) -> bool {
+    let configuration = store.status.as_ref().and_then(|s| s.configuration.as_ref());
+    store.spec.witness.is_some() || configuration.is_some_and(AgreedConfiguration::has_witness_in_bucket)
 }
 
 /// Sets the image pull Secrets, tolerations and priority class in the spec of one of the store's
 /// pods.
-pub fn admit(spec: &mut Value, store: &PrivacyDataStore, settings: &Settings) {
+pub fn apply_pod_settings(spec: &mut Value, store: &PrivacyDataStore, settings: &Settings) {
     let pull_secrets = settings.pull_secrets(&store.spec.postgres.image_pull_secrets);
     if !pull_secrets.is_empty() {
         spec["imagePullSecrets"] = json!(pull_secrets);
     }
-    schedule(
+    set_scheduling(
         spec,
         &store.spec.tolerations,
         store.spec.priority_class_name.as_deref(),
@@ -435,25 +435,25 @@ pub fn admit(spec: &mut Value, store: &PrivacyDataStore, settings: &Settings) {
 ///
 /// It uses the same resources as the main container. That does not increase the pod's requests, and
 /// either both containers or neither satisfy a quota or LimitRange.
-pub fn install(main: Option<&Resources>, settings: &Settings) -> Value {
+pub fn install_container(main_resources: Option<&Resources>, settings: &Settings) -> Value {
     json!({
         "name": "install", "image": settings.image, "imagePullPolicy": "IfNotPresent",
-        "command": ["/domicile", "install", INJECT],
+        "command": ["/domicile", "install", INJECT_DIR],
         "securityContext": container_security(),
-        "resources": main.map_or_else(|| json!({}), resources),
-        "volumeMounts": [{ "name": "bin", "mountPath": INJECT }],
+        "resources": main_resources.map_or_else(|| json!({}), resources),
+        "volumeMounts": [{ "name": "bin", "mountPath": INJECT_DIR }],
     })
 }
 
-fn container(store: &PrivacyDataStore, instance: &str) -> Value {
+fn postgres_container(store: &PrivacyDataStore, instance: &str) -> Value {
     let probe = |path: &str| json!({ "path": path, "port": names::HTTP_PORT_NAME });
-    let mut mounts = mounts(&[
+    let mut mounts = volume_mounts(&[
         ("tls", paths::TLS),
         ("app", paths::APP),
         ("roles", paths::ROLES),
         ("backup", paths::BACKUP),
     ]);
-    if asks_bucket(store) {
+    if needs_witness_bucket(store) {
         mounts.push(json!({ "name": "witness", "mountPath": paths::WITNESS, "readOnly": true }));
     }
     let statements = format!("{}/{}", paths::RUN, paths::STATEMENTS_FOLDER);
@@ -488,8 +488,8 @@ fn container(store: &PrivacyDataStore, instance: &str) -> Value {
 
 /// Returns the volume mounts that every PostgreSQL container needs, plus the `read_only` mounts
 /// given as (volume, path).
-pub fn mounts(given: &[(&str, &str)]) -> Vec<Value> {
-    let mut all = vec![
+pub fn volume_mounts(read_only: &[(&str, &str)]) -> Vec<Value> {
+    let mut mounts = vec![
         json!({ "name": "data", "mountPath": paths::VOLUME }),
         json!({ "name": "bin", "mountPath": paths::BIN, "readOnly": true }),
         // initdb requires the user to have a name, and the image's own passwd file cannot be
@@ -500,9 +500,9 @@ pub fn mounts(given: &[(&str, &str)]) -> Vec<Value> {
         json!({ "name": "tmp", "mountPath": "/tmp" }),
         json!({ "name": "shm", "mountPath": "/dev/shm" }),
     ];
-    let given = given.iter();
-    all.extend(
-        given.map(|(name, path)| json!({ "name": name, "mountPath": path, "readOnly": true })),
+    let read_only = read_only.iter();
+    mounts.extend(
+        read_only.map(|(name, path)| json!({ "name": name, "mountPath": path, "readOnly": true })),
     );
-    all
+    mounts
 }

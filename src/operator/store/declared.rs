@@ -5,8 +5,8 @@
 //! causes a pod replacement or delays other steps.
 
 use super::elsewhere;
-use super::lifecycle::entry;
-use super::observe::Observed;
+use super::lifecycle::instance_status;
+use super::observe::ObservedState;
 use super::primary::Leader;
 use super::role_secrets;
 use domicile_api::PrivacyDataStore;
@@ -15,18 +15,18 @@ use domicile_api::privacy_data_store::declared_fingerprint;
 
 /// Describes why the declared objects do not match the spec.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Undone {
+pub struct UnappliedDeclarations {
     /// Whether the mismatch persists until a user acts.
-    pub needs_a_person: bool,
+    pub needs_user_action: bool,
     /// The problem and its remedy.
-    pub words: String,
+    pub message: String,
 }
 
 /// Returns whether the store declares any objects, or retains databases that it once declared.
 #[must_use]
-pub fn concerns(store: &PrivacyDataStore) -> bool {
-    let mut said = store.status.iter().flat_map(|s| &s.instances);
-    declared_fingerprint(&store.spec).is_some() || said.any(|i| !i.left_databases.is_empty())
+pub fn has_declarations(store: &PrivacyDataStore) -> bool {
+    let mut instances = store.status.iter().flat_map(|s| &s.instances);
+    declared_fingerprint(&store.spec).is_some() || instances.any(|i| !i.left_databases.is_empty())
 }
 
 /// Returns the declarations that the primary has not applied yet or cannot apply.
@@ -34,25 +34,25 @@ pub fn concerns(store: &PrivacyDataStore) -> bool {
 /// `update_pending` is whether the primary has yet to pick up the image or parameters in the spec,
 /// which may resolve its errors.
 #[must_use]
-pub fn undone(observed: &Observed, leader: Leader<'_>, changes: bool) -> Option<Undone> {
+pub fn find_unapplied(observed: &ObservedState, leader: Leader<'_>, update_pending: bool) -> Option<UnappliedDeclarations> {
     let store = &observed.store;
-    let wanted = declared_fingerprint(&store.spec)?;
-    let says = entry(observed, leader.name);
-    let mut troubles = role_secrets::troubles(observed);
-    let a_persons = !troubles.is_empty();
-    troubles.extend(says.iter().flat_map(|e| &e.declared_troubles).cloned());
-    let far = elsewhere::entry(store, leader.name);
-    let seen = says.and_then(|e| e.declared.as_ref());
-    let seen = seen.or_else(|| far?.declared.as_ref());
-    if !troubles.is_empty() && seen.is_none_or(|seen| *seen == wanted) {
-        let (needs_a_person, troubles) = (a_persons || !changes, troubles.join("; "));
-        return Some(Undone {
-            needs_a_person,
-            words: match needs_a_person {
-                true => troubles,
+    let desired = declared_fingerprint(&store.spec)?;
+    let primary_status = instance_status(observed, leader.name);
+    let mut errors = role_secrets::password_errors(observed);
+    let has_secret_errors = !errors.is_empty();
+    errors.extend(primary_status.iter().flat_map(|e| &e.declared_troubles).cloned());
+    let remote_primary = elsewhere::remote_status(store, leader.name);
+    let applied = primary_status.and_then(|e| e.declared.as_ref());
+    let applied = applied.or_else(|| remote_primary?.declared.as_ref());
+    if !errors.is_empty() && applied.is_none_or(|applied| *applied == desired) {
+        let (needs_user_action, errors) = (has_secret_errors || !update_pending, errors.join("; "));
+        return Some(UnappliedDeclarations {
+            needs_user_action,
+            message: match needs_user_action {
+                true => errors,
                 false => format!(
                     "some declared databases, roles or extensions could not be applied (will retry after the pod of \
-                     primary {} is updated): {troubles}",
+                     primary {} is updated): {errors}",
                     leader.name
                 ),
             },
@@ -60,10 +60,10 @@ pub fn undone(observed: &Observed, leader: Leader<'_>, changes: bool) -> Option<
     }
     // A new primary has not checked yet, but the objects that the previous primary created still
     // exist.
-    let yet_to_look = seen.is_none() && was_complete(store);
-    (seen != Some(&wanted) && !yet_to_look).then(|| Undone {
-        needs_a_person: false,
-        words: match far {
+    let awaiting_first_check = applied.is_none() && was_complete(store);
+    (applied != Some(&desired) && !awaiting_first_check).then(|| UnappliedDeclarations {
+        needs_user_action: false,
+        message: match remote_primary {
             Some(_) => "the primary in another Kubernetes cluster is creating the declared databases, roles and extensions; see the \
                  store's status in that cluster for progress",
             None => "the declared databases, roles and extensions are being created",
@@ -74,44 +74,44 @@ pub fn undone(observed: &Observed, leader: Leader<'_>, changes: bool) -> Option<
 
 /// Returns whether the `Declared` condition was already true for the current generation.
 fn was_complete(store: &PrivacyDataStore) -> bool {
-    let said = store.status.iter().flat_map(|s| &s.conditions);
-    let mut said = said.filter(|c| c.type_ == conditions::DECLARED);
-    said.any(|c| c.status == "True" && c.observed_generation == store.metadata.generation)
+    let reported = store.status.iter().flat_map(|s| &s.conditions);
+    let mut reported = reported.filter(|c| c.type_ == conditions::DECLARED);
+    reported.any(|c| c.status == "True" && c.observed_generation == store.metadata.generation)
 }
 
 /// Returns the `Declared` condition, or `None` if the store has no declarations.
 #[must_use]
-pub fn verdict(observed: &Observed, leader: Leader<'_>, changes: bool) -> Option<ConditionDraft> {
+pub fn declared_condition(observed: &ObservedState, leader: Leader<'_>, update_pending: bool) -> Option<ConditionDraft> {
     let store = &observed.store;
-    if !concerns(store) {
+    if !has_declarations(store) {
         return None;
     }
     let kind = conditions::DECLARED;
-    if let Some(undone) = undone(observed, leader, changes) {
-        let reason = match undone.needs_a_person {
+    if let Some(unapplied) = find_unapplied(observed, leader, update_pending) {
+        let reason = match unapplied.needs_user_action {
             true => reasons::DECLARATION_REFUSED,
             false => reasons::UPDATING,
         };
-        return Some(ConditionDraft::new(kind, false, reason, undone.words));
+        return Some(ConditionDraft::new(kind, false, reason, unapplied.message));
     }
-    let said = store.status.iter().flat_map(|s| &s.instances);
-    let mut left: Vec<&str> = said
+    let instances = store.status.iter().flat_map(|s| &s.instances);
+    let mut retained: Vec<&str> = instances
         .flat_map(|i| &i.left_databases)
         .map(String::as_str)
         .collect();
-    left.sort_unstable();
-    left.dedup();
-    let mut words = "all declared databases, roles and extensions exist".to_owned();
-    if !left.is_empty() {
-        words = format!(
-            "{words}; databases that were removed from spec.databases are retained with their data: {}",
-            left.join(", ")
+    retained.sort_unstable();
+    retained.dedup();
+    let mut message = "all declared databases, roles and extensions exist".to_owned();
+    if !retained.is_empty() {
+        message = format!(
+            "{message}; databases that were removed from spec.databases are retained with their data: {}",
+            retained.join(", ")
         );
     }
     Some(ConditionDraft::new(
         kind,
         true,
         reasons::AS_SPECIFIED,
-        words,
+        message,
     ))
 }

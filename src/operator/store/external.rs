@@ -12,45 +12,45 @@ use serde_json::{Value, json};
 use super::build::{metadata, store_labels};
 use super::child_kinds::ChildKind;
 use super::instances::Instance;
-use super::observe::Observed;
-use super::other_ways::Way;
+use super::observe::ObservedState;
+use super::other_ways::ConnectionVariant;
 use super::step::Step;
-use crate::common::object_parts::finish;
+use crate::common::object_parts::to_hashed_object;
 use domicile_api::privacy_data_store::{Cluster, ExternalService, ExternalServiceKind};
 use domicile_api::{PrivacyDataStore, labels, names};
 use domicile_rules::placement::Placed;
 
 /// How long a cloud provider may take to provision a load balancer.
-const CLOUDS_PATIENCE: SignedDuration = SignedDuration::from_mins(10);
+const LOAD_BALANCER_TIMEOUT: SignedDuration = SignedDuration::from_mins(10);
 /// The annotation from which ExternalDNS reads a Service's host name.
-const HOSTNAME: &str = "external-dns.alpha.kubernetes.io/hostname";
+const EXTERNAL_DNS_ANNOTATION: &str = "external-dns.alpha.kubernetes.io/hostname";
 
 /// Returns the external host name of an instance, for its certificate.
 #[must_use]
-pub fn name_of(store: &PrivacyDataStore, instance: &str) -> Option<String> {
+pub fn hostname(store: &PrivacyDataStore, instance: &str) -> Option<String> {
     names::slot(&store.name_any(), instance)?;
     store.spec.cluster()?.address_of(instance)
 }
 
 /// Builds an external Service for each instance, if the store requests them.
 #[must_use]
-pub fn objects(store: &PrivacyDataStore, placed: &[Placed]) -> Vec<(ChildKind, DynamicObject)> {
-    let asked = store.spec.cluster();
-    let asked = asked.and_then(|cluster| Some((cluster, cluster.service.as_ref()?)));
-    let Some((cluster, service)) = asked else {
+pub fn services(store: &PrivacyDataStore, placed: &[Placed]) -> Vec<(ChildKind, DynamicObject)> {
+    let requested = store.spec.cluster();
+    let requested = requested.and_then(|cluster| Some((cluster, cluster.service.as_ref()?)));
+    let Some((cluster, service)) = requested else {
         return Vec::new();
     };
     let name = store.name_any();
     let instances = placed.iter().map(|p| names::instance(&name, p.slot));
     let services = instances.map(|instance| {
-        let value = build(store, cluster, service, &instance);
+        let value = build_service(store, cluster, service, &instance);
         let kind = ChildKind::Service;
-        (kind, finish(&kind.resource(), value))
+        (kind, to_hashed_object(&kind.resource(), value))
     });
     services.collect()
 }
 
-fn build(
+fn build_service(
     store: &PrivacyDataStore,
     cluster: &Cluster,
     service: &ExternalService,
@@ -58,7 +58,7 @@ fn build(
 ) -> Value {
     let name = names::external(instance);
     let mut metadata = metadata(store, &name, &[(labels::INSTANCE, instance)]);
-    let mut annotations = json!({ HOSTNAME: cluster.address_of(instance) });
+    let mut annotations = json!({ EXTERNAL_DNS_ANNOTATION: cluster.address_of(instance) });
     for (key, value) in &service.annotations {
         annotations[key] = json!(value);
     }
@@ -96,93 +96,93 @@ fn build(
 
 /// Returns whether an external Service must be recreated because an immutable field differs.
 #[must_use]
-pub fn is_of_another_kind(wanted: &DynamicObject, found: &DynamicObject) -> bool {
+pub fn needs_recreation(desired: &DynamicObject, existing: &DynamicObject) -> bool {
     let headless = |service: &DynamicObject| service.data["spec"]["clusterIP"] == "None";
     let class = |service: &DynamicObject| service.data["spec"]["loadBalancerClass"].clone();
     // Keep a load balancer class that the cluster has defaulted.
-    is_one(wanted)
-        && (headless(wanted) != headless(found)
-            || (!class(wanted).is_null() && class(wanted) != class(found)))
+    is_external_service(desired)
+        && (headless(desired) != headless(existing)
+            || (!class(desired).is_null() && class(desired) != class(existing)))
 }
 
-fn is_one(service: &DynamicObject) -> bool {
+fn is_external_service(service: &DynamicObject) -> bool {
     service.name_any().ends_with(names::EXTERNAL)
 }
 
 /// Sets `loadBalancerSourceRanges` to null if the spec no longer has it, so that the update removes
 /// the restriction.
-pub fn open_again(wanted: &mut DynamicObject, found: &DynamicObject) {
+pub fn clear_removed_source_ranges(desired: &mut DynamicObject, existing: &DynamicObject) {
     let field = "loadBalancerSourceRanges";
-    if is_one(wanted) && found.data["spec"].get(field).is_some() {
-        let spec = wanted.data["spec"].as_object_mut();
+    if is_external_service(desired) && existing.data["spec"].get(field).is_some() {
+        let spec = desired.data["spec"].as_object_mut();
         spec.map(|spec| spec.entry(field).or_insert(Value::Null));
     }
 }
 
 /// Plans the deletion of external Services that are no longer desired.
-pub fn remove(observed: &Observed, wanted: &[(ChildKind, DynamicObject)], steps: &mut Vec<Step>) {
-    let unwanted = |(kind, name): &(ChildKind, String)| {
+pub fn delete_obsolete_services(observed: &ObservedState, desired: &[(ChildKind, DynamicObject)], steps: &mut Vec<Step>) {
+    let is_obsolete = |(kind, name): &(ChildKind, String)| {
         *kind == ChildKind::Service
             && name.ends_with(names::EXTERNAL)
-            && wanted.iter().all(|(_, wanted)| wanted.name_any() != *name)
+            && desired.iter().all(|(_, desired)| desired.name_any() != *name)
     };
-    let left = observed.children.iter();
-    let left =
-        left.filter(|(key, found)| unwanted(key) && found.metadata.deletion_timestamp.is_none());
-    steps.extend(left.map(|((kind, _), found)| Step::delete_child(*kind, found)));
+    let obsolete = observed.children.iter();
+    let obsolete =
+        obsolete.filter(|(key, existing)| is_obsolete(key) && existing.metadata.deletion_timestamp.is_none());
+    steps.extend(obsolete.map(|((kind, _), existing)| Step::delete_child(*kind, existing)));
 }
 
 /// Returns the reason why external clients cannot reach every instance, if there is one.
 #[must_use]
-pub fn trouble(observed: &Observed, instances: &[Instance<'_>]) -> Option<Unreached> {
+pub fn find_access_issue(observed: &ObservedState, instances: &[Instance<'_>]) -> Option<ExternalAccessIssue> {
     let cluster = observed.store.spec.cluster()?;
     cluster.address.as_ref()?;
-    if !observed.other_ways.contains_key(&Way::External) {
-        let name = Way::External.secret(&observed.store.name_any());
-        return Some(Unreached {
-            words: format!(
+    if !observed.variant_secret_hashes.contains_key(&ConnectionVariant::External) {
+        let name = ConnectionVariant::External.secret_name(&observed.store.name_any());
+        return Some(ExternalAccessIssue {
+            message: format!(
                 "the connection Secret {name} for external clients has not been written yet"
             ),
             since: None,
         });
     }
-    let balanced = cluster.service.as_ref()?.kind == ExternalServiceKind::LoadBalancer;
+    let uses_load_balancer = cluster.service.as_ref()?.kind == ExternalServiceKind::LoadBalancer;
     let names = instances.iter().map(|i| names::external(&i.name));
     let waiting: Vec<(String, Option<Timestamp>)> = names
         .filter_map(|name| {
-            let found = observed.children.get(&(ChildKind::Service, name.clone()));
-            let given = found.is_some_and(|found| {
-                let addresses = &found.data["status"]["loadBalancer"]["ingress"];
-                !balanced || addresses.as_array().is_some_and(|all| !all.is_empty())
+            let existing = observed.children.get(&(ChildKind::Service, name.clone()));
+            let has_address = existing.is_some_and(|existing| {
+                let addresses = &existing.data["status"]["loadBalancer"]["ingress"];
+                !uses_load_balancer || addresses.as_array().is_some_and(|items| !items.is_empty())
             });
-            let made = found.and_then(|found| found.metadata.creation_timestamp.as_ref());
-            (!given).then(|| (name, made.map(|at| at.0)))
+            let created_at = existing.and_then(|existing| existing.metadata.creation_timestamp.as_ref());
+            (!has_address).then(|| (name, created_at.map(|at| at.0)))
         })
         .collect();
     let (first, _) = waiting.first()?;
-    let all: Vec<&str> = waiting.iter().map(|(name, _)| name.as_str()).collect();
-    Some(Unreached {
-        words: format!(
+    let items: Vec<&str> = waiting.iter().map(|(name, _)| name.as_str()).collect();
+    Some(ExternalAccessIssue {
+        message: format!(
             "waiting for a load balancer address for {}: see `kubectl describe service {first}` for the cause",
-            all.join(", ")
+            items.join(", ")
         ),
-        since: waiting.iter().filter_map(|(_, made)| *made).min(),
+        since: waiting.iter().filter_map(|(_, created_at)| *created_at).min(),
     })
 }
 
 /// The reason why external clients cannot reach every instance.
 #[derive(Debug)]
-pub struct Unreached {
-    pub words: String,
+pub struct ExternalAccessIssue {
+    pub message: String,
     since: Option<Timestamp>,
 }
 
-impl Unreached {
+impl ExternalAccessIssue {
     /// Returns whether a Service has been waiting for an address for longer than
     /// [`LOAD_BALANCER_TIMEOUT`].
     #[must_use]
-    pub fn needs_a_person(&self, now: Timestamp) -> bool {
+    pub fn needs_user_action(&self, now: Timestamp) -> bool {
         self.since
-            .is_some_and(|since| now.duration_since(since) > CLOUDS_PATIENCE)
+            .is_some_and(|since| now.duration_since(since) > LOAD_BALANCER_TIMEOUT)
     }
 }

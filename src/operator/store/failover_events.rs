@@ -13,14 +13,14 @@ use domicile_api::privacy_data_store::{LastFailover, failover_reasons};
 
 /// How long to wait for the last milestone (`routed_at`), which can be late or never arrive during
 /// an API server outage.
-const PATIENCE: SignedDuration = SignedDuration::from_secs(30);
+const MILESTONE_TIMEOUT: SignedDuration = SignedDuration::from_secs(30);
 /// Older failovers are not reported. API servers retain events for an hour, so within this time an
 /// earlier event still exists and prevents a duplicate.
-const STALE: SignedDuration = SignedDuration::from_mins(30);
+const MAX_FAILOVER_AGE: SignedDuration = SignedDuration::from_mins(30);
 
 /// A failover event with a deterministic name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Announcement {
+pub struct FailoverEvent {
     /// The term of the new primary.
     pub term: i64,
     /// The name of the Event object.
@@ -32,14 +32,14 @@ pub struct Announcement {
 
 /// Returns the event to emit now, or `None` if none is due or this term was already reported.
 #[must_use]
-pub fn due(
+pub fn pending_event(
     store: &PrivacyDataStore,
-    announced: Option<i64>,
+    reported_term: Option<i64>,
     now: Timestamp,
-) -> Option<Announcement> {
+) -> Option<FailoverEvent> {
     let failover = store.status.as_ref()?.last_failover.as_ref()?;
     if failover.reason == failover_reasons::FOUNDING
-        || announced.is_some_and(|t| t >= failover.term)
+        || reported_term.is_some_and(|t| t >= failover.term)
     {
         return None;
     }
@@ -55,17 +55,17 @@ pub fn due(
     .next();
     if let Some(latest) = latest {
         let age = now.duration_since(latest);
-        if age > STALE || (failover.routed_at.is_none() && age < PATIENCE) {
+        if age > MAX_FAILOVER_AGE || (failover.routed_at.is_none() && age < MILESTONE_TIMEOUT) {
             return None;
         }
     }
     // Include the UID, because a recreated store of the same name starts its terms over.
     let uid = store.uid().unwrap_or_default();
     let uid: String = uid.chars().take(8).collect();
-    Some(Announcement {
+    Some(FailoverEvent {
         term: failover.term,
         name: format!("{}.failover-{}-{uid}", store.name_any(), failover.term),
-        note: note(failover) + &lost_slots_note(failover),
+        note: failover_note(failover) + &lost_slots_note(failover),
         warning: failover.reason != failover_reasons::HAND_OVER
             || failover.lost_logical_slots.is_some(),
     })
@@ -80,13 +80,13 @@ fn lost_slots_note(failover: &LastFailover) -> String {
     })
 }
 
-fn note(failover: &LastFailover) -> String {
-    let from = failover
+fn failover_note(failover: &LastFailover) -> String {
+    let replaced = failover
         .previous_primary
         .as_deref()
         .map_or_else(String::new, |p| format!(", replacing {p}"));
     let mut note = format!(
-        "{} became the primary in term {}{from} (reason: {})",
+        "{} became the primary in term {}{replaced} (reason: {})",
         failover.primary, failover.term, failover.reason
     );
     let Some(detected) = &failover.detected_at else {
@@ -99,9 +99,9 @@ fn note(failover: &LastFailover) -> String {
         ("routed", &failover.routed_at),
     ]
     .into_iter()
-    .filter_map(|(what, at)| {
-        let after = at.as_ref()?.0.duration_since(detected.0).as_millis();
-        Some(format!("{what} {after} ms"))
+    .filter_map(|(milestone, at)| {
+        let elapsed_ms = at.as_ref()?.0.duration_since(detected.0).as_millis();
+        Some(format!("{milestone} {elapsed_ms} ms"))
     })
     .collect();
     if !parts.is_empty() {
@@ -126,19 +126,19 @@ mod tests {
         .unwrap()
     }
 
-    fn second(second: i64) -> Timestamp {
+    fn at_second(second: i64) -> Timestamp {
         Timestamp::from_second(second).unwrap()
     }
 
     #[test]
-    fn a_failover_is_told_once_with_its_milestones() {
-        let whole = store(&json!({
+    fn reports_failover_once_with_milestones() {
+        let completed = store(&json!({
             "term": 5, "primary": "s-2", "previousPrimary": "s-1", "reason": "PrimarySilent",
             "detectedAt": "1970-01-01T00:00:01.000Z", "fencedAt": "1970-01-01T00:00:01.014Z",
             "electedAt": "1970-01-01T00:00:01.030Z", "promotedAt": "1970-01-01T00:00:01.140Z",
             "routedAt": "1970-01-01T00:00:01.200Z",
         }));
-        let event = due(&whole, None, second(2)).unwrap();
+        let event = pending_event(&completed, None, at_second(2)).unwrap();
         assert_eq!(
             event.note,
             "s-2 became the primary in term 5, replacing s-1 (reason: PrimarySilent); time since detection: fenced 14 ms, elected 30 \
@@ -146,35 +146,35 @@ mod tests {
         );
         assert_eq!(event.name, "s.failover-5-01234567");
         assert!(event.warning);
-        assert_eq!(due(&whole, Some(5), second(2)), None);
-        assert!(due(&whole, Some(4), second(2)).is_some());
-        assert_eq!(due(&whole, None, second(3600)), None, "the failover is too old");
+        assert_eq!(pending_event(&completed, Some(5), at_second(2)), None);
+        assert!(pending_event(&completed, Some(4), at_second(2)).is_some());
+        assert_eq!(pending_event(&completed, None, at_second(3600)), None, "the failover is too old");
     }
 
     #[test]
-    fn a_switchover_that_loses_logical_slots_is_a_warning() {
+    fn switchover_that_loses_logical_slots_is_a_warning() {
         let switchover = store(&json!({
             "term": 5, "primary": "s-2", "reason": "HandOver", "lostLogicalSlots": 2,
         }));
-        let event = due(&switchover, None, second(2)).unwrap();
+        let event = pending_event(&switchover, None, at_second(2)).unwrap();
         let expected = "s-2 became the primary in term 5 (reason: HandOver); logical replication slots lost: 2. Recreate";
         assert!(event.note.starts_with(expected), "{}", event.note);
         assert!(event.warning);
     }
 
     #[test]
-    fn it_waits_for_the_last_milestone_but_not_for_ever() {
-        let part = store(&json!({
+    fn waits_for_last_milestone_until_timeout() {
+        let incomplete = store(&json!({
             "term": 5, "primary": "s-2", "reason": "HandOver", "promotedAt": "1970-01-01T00:00:01Z",
         }));
-        assert_eq!(due(&part, None, second(2)), None);
-        let event = due(&part, None, second(40)).unwrap();
+        assert_eq!(pending_event(&incomplete, None, at_second(2)), None);
+        let event = pending_event(&incomplete, None, at_second(40)).unwrap();
         assert_eq!(
             event.note,
             "s-2 became the primary in term 5 (reason: HandOver)"
         );
         assert!(!event.warning);
-        let founding = store(&json!({ "term": 2, "primary": "s-1", "reason": "Founding" }));
-        assert_eq!(due(&founding, None, second(2)), None);
+        let bootstrapped = store(&json!({ "term": 2, "primary": "s-1", "reason": "Founding" }));
+        assert_eq!(pending_event(&bootstrapped, None, at_second(2)), None);
     }
 }

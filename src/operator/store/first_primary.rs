@@ -6,15 +6,15 @@
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 
-use super::observe::Observed;
-use super::validate::{Lawful, Problem};
+use super::observe::ObservedState;
+use super::validate::{ValidatedSpec, Problem};
 use domicile_api::conditions::reasons;
 use domicile_api::residency_policy::Data;
 use domicile_api::{labels, names};
 use domicile_rules::placement::{self, Placed};
 
 /// The first primary of a store and its term.
-pub struct Founding {
+pub struct FirstPrimary {
     /// The instance name.
     pub name: String,
     pub term: i64,
@@ -29,33 +29,33 @@ pub struct Founding {
 ///
 /// Returns a [`Problem`] if a user must decide.
 pub fn choose_first_primary(
-    observed: &Observed,
-    lawful: &Lawful,
+    observed: &ObservedState,
+    validated: &ValidatedSpec,
     placed: &[Placed],
-) -> Result<Option<Founding>, Problem> {
+) -> Result<Option<FirstPrimary>, Problem> {
     let store = observed.store.name_any();
-    let may = |region: &str| lawful.permissions.permits(Data::Primary, region);
-    if observed.claims.is_empty() {
-        let slot = placement::first_primary(placed, may);
-        return Ok(slot.map(|slot| Founding {
+    let permits_primary = |region: &str| validated.permissions.permits(Data::Primary, region);
+    if observed.pvcs.is_empty() {
+        let slot = placement::first_primary(placed, permits_primary);
+        return Ok(slot.map(|slot| FirstPrimary {
             name: names::instance(&store, slot),
             term: 1,
         }));
     }
-    let Some((term, claim)) = last_primary(observed) else {
-        let volumes: Vec<String> = observed.claims.iter().map(ResourceExt::name_any).collect();
+    let Some((term, pvc)) = last_primary_pvc(observed) else {
+        let pvc_names: Vec<String> = observed.pvcs.iter().map(ResourceExt::name_any).collect();
         return Err(Problem {
             reason: reasons::INVALID,
             message: format!(
                 "PVCs from an earlier store with this name exist ({}), but none is marked as the primary's: annotate the PVC of the \
                  last primary with {}=1, or delete the PVCs if their data is not needed",
-                volumes.join(", "),
+                pvc_names.join(", "),
                 labels::PRIMARY_TERM
             ),
         });
     };
-    let name = claim.name_any();
-    let region = claim.labels().get(labels::REGION);
+    let name = pvc.name_any();
+    let region = pvc.labels().get(labels::REGION);
     let Some(region) = region else {
         return Err(Problem {
             reason: reasons::INVALID,
@@ -65,17 +65,17 @@ pub fn choose_first_primary(
             ),
         });
     };
-    if !may(region) {
+    if !permits_primary(region) {
         return Err(Problem {
             reason: reasons::REGION_NOT_PERMITTED,
             message: format!(
                 "the retained PVC {name} of the last primary is in region {region}, where ResidencyPolicy {} does not permit a \
                  primary: change the policy to permit Primary in that region until another instance has been promoted",
-                lawful.permissions.policy()
+                validated.permissions.policy()
             ),
         });
     }
-    Ok(Some(Founding {
+    Ok(Some(FirstPrimary {
         name,
         term: term.saturating_add(1),
     }))
@@ -83,19 +83,19 @@ pub fn choose_first_primary(
 
 /// Returns the highest primary term among the PVC annotations, and the PVC that has it.
 #[must_use]
-pub fn last_primary(observed: &Observed) -> Option<(i64, &PersistentVolumeClaim)> {
+pub fn last_primary_pvc(observed: &ObservedState) -> Option<(i64, &PersistentVolumeClaim)> {
     let store = observed.store.name_any();
-    let marked = observed.claims.iter().filter_map(|claim| {
-        let term = claim.annotations().get(labels::PRIMARY_TERM)?;
-        names::slot(&store, &claim.name_any())?;
-        Some((term.parse().ok()?, claim))
+    let annotated = observed.pvcs.iter().filter_map(|pvc| {
+        let term = pvc.annotations().get(labels::PRIMARY_TERM)?;
+        names::slot(&store, &pvc.name_any())?;
+        Some((term.parse().ok()?, pvc))
     });
-    marked.max_by_key(|(term, claim)| (*term, claim.name_any()))
+    annotated.max_by_key(|(term, pvc)| (*term, pvc.name_any()))
 }
 
 /// Returns whether the status shows that the store has ever been initialized.
 #[must_use]
-pub fn initialised(observed: &Observed) -> bool {
+pub fn is_initialized(observed: &ObservedState) -> bool {
     observed.store.status.iter().any(|status| {
         status.system_identifier.is_some()
             || status

@@ -9,68 +9,68 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
-use super::lifecycle::entry;
-use super::observe::Observed;
+use super::lifecycle::instance_status;
+use super::observe::ObservedState;
 use super::primary;
 use domicile_api::privacy_data_store::{InstanceRole, InstanceStatus, RefusedImage};
 
 /// Only numbers in this range are interpreted as a major version in a tag.
-const MAJORS: std::ops::RangeInclusive<u32> = 15..=18;
+const SUPPORTED_MAJOR_VERSIONS: std::ops::RangeInclusive<u32> = 15..=18;
 
 /// If the image in the spec is incompatible, returns a copy of `observed` in which the spec has the
 /// running image instead.
 #[must_use]
-pub fn without_refused(observed: &Observed) -> Option<Observed> {
-    let refused = refused(observed)?;
+pub fn with_fallback_image(observed: &ObservedState) -> Option<ObservedState> {
+    let refused = find_refused_image(observed)?;
     let mut store = (*observed.store).clone();
     store.spec.postgres.image.clone_from(&refused.instead);
-    Some(Observed {
+    Some(ObservedState {
         store: Arc::new(store),
         refused_image: Some(refused),
         ..observed.clone()
     })
 }
 
-fn refused(observed: &Observed) -> Option<RefusedImage> {
-    let wanted = observed.store.spec.postgres.image.as_str();
+fn find_refused_image(observed: &ObservedState) -> Option<RefusedImage> {
+    let desired = observed.store.spec.postgres.image.as_str();
     let status = observed.store.status.as_ref()?;
-    let known = status.refused_image.as_ref();
-    if let Some(known) = known.filter(|r| r.image == wanted) {
-        return Some(known.clone());
+    let recorded = status.refused_image.as_ref();
+    if let Some(recorded) = recorded.filter(|r| r.image == desired) {
+        return Some(recorded.clone());
     }
-    let refusal = |instead: &str, has: u32| {
+    let refusal = |fallback: &str, version: u32| {
         Some(RefusedImage {
-            image: wanted.to_owned(),
-            version: has.to_string(),
-            instead: instead.to_owned(),
+            image: desired.to_owned(),
+            version: version.to_string(),
+            instead: fallback.to_owned(),
         })
     };
-    let leader = primary::of(&observed.store)?.name;
-    let serving = entry(observed, leader).filter(|e| e.ready == Some(true))?;
-    let (major, image) = (major(serving)?, image_of(observed, leader)?);
-    if image == wanted {
+    let leader = primary::current(&observed.store)?.name;
+    let serving = instance_status(observed, leader).filter(|e| e.ready == Some(true))?;
+    let (major, image) = (major_version(serving)?, pod_image(observed, leader)?);
+    if image == desired {
         return None;
     }
-    if let Some(told) = tag_major(wanted).filter(|told| *told != major)
+    if let Some(tagged_major) = tag_major_version(desired).filter(|tagged_major| *tagged_major != major)
         // Within one repository, trust the tag only if the current tag also gives the major
         // version.
-        && (repository(image) != repository(wanted) || tag_major(image) == Some(major))
+        && (repository(image) != repository(desired) || tag_major_version(image) == Some(major))
     {
-        return refusal(image, told);
+        return refusal(image, tagged_major);
     }
-    let tried = status.instances.iter().filter(|e| {
-        e.role == Some(InstanceRole::Failed) && image_of(observed, &e.name) == Some(wanted)
+    let failed = status.instances.iter().filter(|e| {
+        e.role == Some(InstanceRole::Failed) && pod_image(observed, &e.name) == Some(desired)
     });
-    let other = tried.filter_map(self::major).find(|m| *m != major)?;
-    refusal(image, other)
+    let other_major = failed.filter_map(self::major_version).find(|m| *m != major)?;
+    refusal(image, other_major)
 }
 
 /// Returns the PostgreSQL major version that an instance reports.
-pub(super) fn major(instance: &InstanceStatus) -> Option<u32> {
+pub(super) fn major_version(instance: &InstanceStatus) -> Option<u32> {
     leading_number(instance.postgres_version.as_deref()?)
 }
 
-fn image_of<'a>(observed: &'a Observed, instance: &str) -> Option<&'a str> {
+fn pod_image<'a>(observed: &'a ObservedState, instance: &str) -> Option<&'a str> {
     let pod: &Pod = observed.pods.iter().find(|p| p.name_any() == instance)?;
     let mut containers = pod.spec.as_ref()?.containers.iter();
     containers.find(|c| c.name == "postgres")?.image.as_deref()
@@ -87,18 +87,18 @@ fn repository(image: &str) -> &str {
 }
 
 /// Returns the major version in an image tag, such as 17 for `postgres:17.6-bookworm`.
-fn tag_major(image: &str) -> Option<u32> {
+fn tag_major_version(image: &str) -> Option<u32> {
     let image = image.split_once('@').map_or(image, |(name, _)| name);
     let tag = image.strip_prefix(repository(image))?.strip_prefix(':')?;
-    leading_number(tag).filter(|number| MAJORS.contains(number))
+    leading_number(tag).filter(|number| SUPPORTED_MAJOR_VERSIONS.contains(number))
 }
 
 fn leading_number(text: &str) -> Option<u32> {
     let end = text.find(|c: char| !c.is_ascii_digit());
     let (digits, rest) = text.split_at(end.unwrap_or(text.len()));
     // "17a4c0" is part of a hash.
-    let ends = !rest.starts_with(|c: char| c.is_alphanumeric());
-    digits.parse().ok().filter(|_| ends)
+    let at_boundary = !rest.starts_with(|c: char| c.is_alphanumeric());
+    digits.parse().ok().filter(|_| at_boundary)
 }
 
 #[cfg(test)]
@@ -106,8 +106,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tag_tells_the_major_version_or_nothing() {
-        for (image, told) in [
+    fn parses_major_version_from_image_tag() {
+        for (image, expected) in [
             ("postgres:17", Some(17)),
             ("postgres:15.8-bookworm", Some(15)),
             (
@@ -120,7 +120,7 @@ mod tests {
             ("postgres:17a4c0", None),
             ("postgres:2026.1", None),
         ] {
-            assert_eq!(tag_major(image), told, "{image}");
+            assert_eq!(tag_major_version(image), expected, "{image}");
         }
         assert_eq!(
             repository("localhost:5000/postgres"),

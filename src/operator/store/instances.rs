@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 
-use super::nodes::Witnesses;
-use super::observe::Observed;
-use super::outside_copies::Outside;
-use super::validate::Lawful;
+use super::nodes::NodeRequirements;
+use super::observe::ObservedState;
+use super::outside_copies::ResidencyViolations;
+use super::validate::ValidatedSpec;
 use domicile_api::privacy_data_store::Cluster;
 use domicile_api::{labels, names};
 use domicile_rules::placement::{self, Existing, Placed, Site};
@@ -20,9 +20,9 @@ use domicile_rules::residency::{NodeFacts, locate};
 #[derive(Clone, Debug)]
 pub struct Instance<'a> {
     pub name: String,
-    pub place: Placed,
+    pub placement: Placed,
     pub pod: Option<&'a Pod>,
-    pub claim: Option<&'a PersistentVolumeClaim>,
+    pub pvc: Option<&'a PersistentVolumeClaim>,
 }
 
 /// Returns a placement site for each node whose region is verified.
@@ -31,24 +31,24 @@ pub struct Instance<'a> {
 /// any usable node of a region lacks that label, the whole region is treated as unusable. Otherwise
 /// the instances would end up permanently on the first node that gets the label.
 #[must_use]
-pub fn sites(observed: &Observed) -> Vec<Site> {
+pub fn sites(observed: &ObservedState) -> Vec<Site> {
     let located = |node| {
-        let place = locate(node, observed.regions.iter().map(AsRef::as_ref));
-        Some((node, place.region()?.to_owned()))
+        let location = locate(node, observed.regions.iter().map(AsRef::as_ref));
+        Some((node, location.region()?.to_owned()))
     };
     let located: Vec<(&NodeFacts, String)> = observed.nodes.iter().filter_map(located).collect();
-    let mut unstamped: BTreeSet<&String> = located
+    let mut regions_awaiting_label: BTreeSet<&String> = located
         .iter()
         .filter(|(node, region)| {
             node.usable && node.labels.get(labels::NODE_REGION) != Some(region)
         })
         .map(|(_, region)| region)
         .collect();
-    unstamped.retain(|region| !Witnesses::of(&observed.regions, region).suffice);
+    regions_awaiting_label.retain(|region| !NodeRequirements::for_region(&observed.regions, region).labels_suffice);
     located
         .iter()
         .map(|(node, region)| Site {
-            usable: node.usable && !unstamped.contains(region),
+            usable: node.usable && !regions_awaiting_label.contains(region),
             region: region.clone(),
             zone: node
                 .labels
@@ -60,48 +60,48 @@ pub fn sites(observed: &Observed) -> Vec<Site> {
 }
 
 /// Computes the placement of all instances. Existing instances keep their place.
-pub(super) fn place(
-    observed: &Observed,
-    lawful: &Lawful,
+pub(super) fn compute_placement(
+    observed: &ObservedState,
+    validated: &ValidatedSpec,
     primary: Option<&str>,
-    outside: &Outside,
+    violations: &ResidencyViolations,
 ) -> placement::Placement {
     let store = observed.store.name_any();
     let existing: Vec<Existing> = observed
-        .claims
+        .pvcs
         .iter()
-        .filter_map(|claim| {
-            let name = claim.name_any();
-            let region = claim.labels().get(labels::REGION)?;
+        .filter_map(|pvc| {
+            let name = pvc.name_any();
+            let region = pvc.labels().get(labels::REGION)?;
             // An abandoned volume counts toward no region, but its instance number stays reserved.
-            let given_up = outside.given_up(&name, primary);
+            let abandoned = violations.is_volume_abandoned(&name, primary);
             Some(Existing {
                 slot: names::slot(&store, &name)?,
-                region: if given_up {
+                region: if abandoned {
                     String::new()
                 } else {
                     region.clone()
                 },
-                zone: claim
+                zone: pvc
                     .labels()
                     .get(labels::ZONE)
                     .cloned()
                     .unwrap_or_default(),
-                fixed: bound(claim),
+                fixed: is_bound(pvc),
             })
         })
         .collect();
     // While the spec has validation problems, request no more instances than already exist.
-    let wants = if lawful.problems.is_empty() {
-        lawful.wants.clone()
+    let requested = if validated.problems.is_empty() {
+        validated.placements.clone()
     } else {
-        at_most_existing(&lawful.wants, &existing)
+        cap_at_existing(&validated.placements, &existing)
     };
-    let keep = primary.and_then(|p| names::slot(&store, p));
-    let first = observed.store.spec.cluster().map_or(1, Cluster::first);
-    let mut placement = placement::place_from(first, &wants, &sites(observed), &existing, keep);
-    keep_primary(&mut placement, &existing, keep);
-    if !lawful.problems.is_empty() {
+    let primary_slot = primary.and_then(|p| names::slot(&store, p));
+    let first_slot = observed.store.spec.cluster().map_or(1, Cluster::first);
+    let mut placement = placement::place_from(first_slot, &requested, &sites(observed), &existing, primary_slot);
+    keep_primary(&mut placement, &existing, primary_slot);
+    if !validated.problems.is_empty() {
         placement.surplus.clear();
         placement.waiting.clear();
     }
@@ -111,8 +111,8 @@ pub(super) fn place(
 /// Keeps the primary in the placement even if its region is no longer requested. It then stays in
 /// the application's URI, and its certificate is renewed, until a switchover or failover moves the
 /// role.
-fn keep_primary(placement: &mut placement::Placement, existing: &[Existing], keep: Option<u32>) {
-    let Some(primary) = existing.iter().find(|e| Some(e.slot) == keep) else {
+fn keep_primary(placement: &mut placement::Placement, existing: &[Existing], primary_slot: Option<u32>) {
+    let Some(primary) = existing.iter().find(|e| Some(e.slot) == primary_slot) else {
         return;
     };
     if placement.placed.iter().all(|p| p.slot != primary.slot) {
@@ -126,11 +126,11 @@ fn keep_primary(placement: &mut placement::Placement, existing: &[Existing], kee
     }
 }
 
-fn at_most_existing(wants: &[placement::Want], existing: &[Existing]) -> Vec<placement::Want> {
+fn cap_at_existing(requested: &[placement::Want], existing: &[Existing]) -> Vec<placement::Want> {
     let count = |region: &str| {
         u32::try_from(existing.iter().filter(|e| e.region == region).count()).unwrap_or(0)
     };
-    wants
+    requested
         .iter()
         .map(|w| placement::Want {
             region: w.region.clone(),
@@ -141,8 +141,8 @@ fn at_most_existing(wants: &[placement::Want], existing: &[Existing]) -> Vec<pla
 
 /// Returns whether the PVC is bound to a volume.
 #[must_use]
-pub fn bound(claim: &PersistentVolumeClaim) -> bool {
-    claim
+pub fn is_bound(pvc: &PersistentVolumeClaim) -> bool {
+    pvc
         .spec
         .as_ref()
         .and_then(|s| s.volume_name.as_deref())
@@ -150,16 +150,16 @@ pub fn bound(claim: &PersistentVolumeClaim) -> bool {
 }
 
 /// Matches each placed instance with its pod and PVC.
-pub(super) fn instances<'a>(observed: &'a Observed, placed: &[Placed]) -> Vec<Instance<'a>> {
+pub(super) fn collect_instances<'a>(observed: &'a ObservedState, placed: &[Placed]) -> Vec<Instance<'a>> {
     let store = observed.store.name_any();
     placed
         .iter()
-        .map(|place| {
-            let name = names::instance(&store, place.slot);
+        .map(|placement| {
+            let name = names::instance(&store, placement.slot);
             Instance {
-                place: place.clone(),
+                placement: placement.clone(),
                 pod: observed.pods.iter().find(|p| p.name_any() == name),
-                claim: observed.claims.iter().find(|c| c.name_any() == name),
+                pvc: observed.pvcs.iter().find(|c| c.name_any() == name),
                 name,
             }
         })

@@ -5,22 +5,22 @@
 
 use kube::ResourceExt;
 
-use super::assess::available::{available, durable};
-use super::assess::desired;
-use super::instances::{Instance, bound};
-use super::lifecycle::ending;
-use super::observe::Observed;
+use super::assess::available::{available_condition, durable_condition};
+use super::assess::desired_instances;
+use super::instances::{Instance, is_bound};
+use super::lifecycle::is_pvc_terminating;
+use super::observe::ObservedState;
 use super::primary::Leader;
-use super::retirement::ours;
-use super::validate::Lawful;
+use super::retirement::is_managed_pvc;
+use super::validate::ValidatedSpec;
 use domicile_api::conditions::ConditionDraft;
 use domicile_api::privacy_data_store::DeletionPolicy;
 
 /// Returns the sorted names of the retained PVCs.
 #[must_use]
-pub fn kept_volumes(
-    observed: &Observed,
-    lawful: &Lawful,
+pub fn retained_volumes(
+    observed: &ObservedState,
+    validated: &ValidatedSpec,
     instances: &[Instance<'_>],
     leader: Leader<'_>,
 ) -> Vec<String> {
@@ -28,40 +28,40 @@ pub fn kept_volumes(
         // The operator deletes these PVCs.
         return Vec::new();
     }
-    let said = |name: &String| {
+    let already_reported = |name: &String| {
         let mut status = observed.store.status.iter();
         status.any(|s| s.kept_volumes.contains(name))
     };
-    let claims = observed.claims.iter();
-    let left = claims.filter(|c| ours(observed, c) && bound(c) && !ending(c));
-    let mut all: Vec<String> = left.map(ResourceExt::name_any).collect();
-    all.retain(|name| {
+    let pvcs = observed.pvcs.iter();
+    let candidates = pvcs.filter(|c| is_managed_pvc(observed, c) && is_bound(c) && !is_pvc_terminating(c));
+    let mut names: Vec<String> = candidates.map(ResourceExt::name_any).collect();
+    names.retain(|name| {
         name != leader.name
             // With validation problems in the spec, it is unclear which instances are desired, so
             // report no new PVCs.
-            && (lawful.problems.is_empty() || said(name))
+            && (validated.problems.is_empty() || already_reported(name))
             && instances.iter().all(|i| i.name != *name)
             && observed.pods.iter().all(|p| p.name_any() != *name)
     });
-    all.sort();
-    all
+    names.sort();
+    names
 }
 
 /// Returns the user-facing message about the retained PVCs, or `None` if there are none.
 #[must_use]
-pub fn words(observed: &Observed, kept: &[String], leader: Leader<'_>) -> Option<String> {
-    if kept.is_empty() {
+pub fn retained_volumes_message(observed: &ObservedState, retained: &[String], leader: Leader<'_>) -> Option<String> {
+    if retained.is_empty() {
         return None;
     }
     let namespace = observed.store.namespace().unwrap_or_default();
-    let holds = |of: fn(&Observed, Option<&str>) -> ConditionDraft| {
-        of(observed, Some(leader.name)).status == Some(true)
+    let is_true = |condition: fn(&ObservedState, Option<&str>) -> ConditionDraft| {
+        condition(observed, Some(leader.name)).status == Some(true)
     };
-    let whole = holds(available) && (desired(observed) < 2 || holds(durable));
-    let how = if whole {
+    let healthy = is_true(available_condition) && (desired_instances(observed) < 2 || is_true(durable_condition));
+    let advice = if healthy {
         format!(
             "if the data is no longer needed, run: kubectl delete pvc -n {namespace} {}",
-            kept.join(" ")
+            retained.join(" ")
         )
     } else {
         "do not delete the retained data until the store is available with all its instances"
@@ -69,10 +69,10 @@ pub fn words(observed: &Observed, kept: &[String], leader: Leader<'_>) -> Option
     };
     Some(format!(
         "{} retained after instance removal. Erasures do not reach retained volumes, so they can still hold data of erased data \
-         subjects; {how}",
-        match kept {
-            [one] => format!("PVC {one} is"),
-            all => format!("PVCs {} are", all.join(", ")),
+         subjects; {advice}",
+        match retained {
+            [name] => format!("PVC {name} is"),
+            names => format!("PVCs {} are", names.join(", ")),
         }
     ))
 }

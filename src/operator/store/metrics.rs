@@ -12,12 +12,12 @@ use kube::ResourceExt;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet};
 
-use crate::backup::metrics::Shown;
+use crate::backup::metrics::SharedStoreCache;
 use crate::common::gauges::write_gauges;
 
 /// The Prometheus collector for store metrics.
 #[derive(Clone, Default)]
-pub struct StoreMetrics(pub Shown);
+pub struct StoreMetrics(pub SharedStoreCache);
 
 impl fmt::Debug for StoreMetrics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -40,32 +40,32 @@ struct UnavailableLabels {
 
 /// The metric values of one store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Line {
-    of: StoreLabels,
-    wanted: i64,
+struct StoreSample {
+    labels: StoreLabels,
+    desired_instances: i64,
     /// `None` until the status has an instance count.
-    ready: Option<i64>,
+    ready_instances: Option<i64>,
     /// The reason why the store accepts no writes, and the duration in seconds.
     unavailable: Option<(String, i64)>,
 }
 
-fn line(store: &PrivacyDataStore, now: Timestamp) -> Line {
+fn sample_store(store: &PrivacyDataStore, now: Timestamp) -> StoreSample {
     let summary = store.status.as_ref().and_then(|s| s.summary.as_deref());
     let placement = store.spec.placement().iter();
-    Line {
-        of: StoreLabels {
+    StoreSample {
+        labels: StoreLabels {
             namespace: store.namespace().unwrap_or_default(),
             store: store.name_any(),
         },
-        wanted: placement.map(|p| i64::from(p.instances)).sum(),
-        ready: summary.and_then(|s| s.split_once('/')?.0.parse().ok()),
-        unavailable: unavailable(store, now),
+        desired_instances: placement.map(|p| i64::from(p.instances)).sum(),
+        ready_instances: summary.and_then(|s| s.split_once('/')?.0.parse().ok()),
+        unavailable: unavailability(store, now),
     }
 }
 
 /// Returns why a store accepts no writes, and for how many seconds. A store that has never had a
 /// primary is starting, not unavailable.
-fn unavailable(store: &PrivacyDataStore, now: Timestamp) -> Option<(String, i64)> {
+fn unavailability(store: &PrivacyDataStore, now: Timestamp) -> Option<(String, i64)> {
     let status = store.status.as_ref()?;
     let last = status.last_failover.as_ref()?;
     let condition = status.conditions.iter().find(|c| c.type_ == AVAILABLE)?;
@@ -91,26 +91,26 @@ impl Collector for StoreMetrics {
         };
         let now = Timestamp::now();
         let stores = stores.state();
-        let there = stores
+        let active = stores
             .iter()
             .filter(|s| s.metadata.deletion_timestamp.is_none());
-        let lines: Vec<Line> = there.map(|s| line(s, now)).collect();
-        encode(&lines, &mut encoder)
+        let samples: Vec<StoreSample> = active.map(|s| sample_store(s, now)).collect();
+        encode_samples(&samples, &mut encoder)
     }
 }
 
-fn encode(lines: &[Line], encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-    let wanted = lines.iter().map(|l| (l.of.clone(), l.wanted));
+fn encode_samples(samples: &[StoreSample], encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+    let desired = samples.iter().map(|l| (l.labels.clone(), l.desired_instances));
     let help = "Desired number of instances of the store";
-    write_gauges(encoder, "store_instances_wanted", help, wanted)?;
-    let ready = lines.iter().filter_map(|l| Some((l.of.clone(), l.ready?)));
+    write_gauges(encoder, "store_instances_wanted", help, desired)?;
+    let ready = samples.iter().filter_map(|l| Some((l.labels.clone(), l.ready_instances?)));
     let help = "Number of ready instances of the store";
     write_gauges(encoder, "store_instances_ready", help, ready)?;
-    let unavailable = lines.iter().filter_map(|line| {
-        let (reason, seconds) = line.unavailable.clone()?;
+    let unavailable = samples.iter().filter_map(|sample| {
+        let (reason, seconds) = sample.unavailable.clone()?;
         let labels = UnavailableLabels {
-            namespace: line.of.namespace.clone(),
-            store: line.of.store.clone(),
+            namespace: sample.labels.namespace.clone(),
+            store: sample.labels.store.clone(),
             reason,
         };
         Some((labels, seconds))
@@ -152,42 +152,42 @@ mod tests {
     }
 
     #[test]
-    fn a_store_without_a_primary_says_for_how_long() {
-        let of = |status: &Value| {
-            line(&store(status), "2026-11-22T12:01:00Z".parse().unwrap()).unavailable
+    fn reports_reason_and_duration_of_unavailability() {
+        let unavailability_of = |status: &Value| {
+            sample_store(&store(status), "2026-11-22T12:01:00Z".parse().unwrap()).unavailable
         };
-        let since = |reason: &str, seconds| Some((reason.to_owned(), seconds));
+        let expected = |reason: &str, seconds| Some((reason.to_owned(), seconds));
         let before = "2026-11-22T11:00:00.000000Z";
         let after = "2026-11-22T12:00:50.000000Z";
-        assert_eq!(of(&status("True", "AsSpecified", before)), None);
+        assert_eq!(unavailability_of(&status("True", "AsSpecified", before)), None);
         assert_eq!(
-            of(&status("False", "NoPrimary", before)),
-            since("NoPrimary", 60)
+            unavailability_of(&status("False", "NoPrimary", before)),
+            expected("NoPrimary", 60)
         );
         // Commits were blocked first, then a primary was promoted, and then that primary failed.
         assert_eq!(
-            of(&status("False", "NoPrimary", after)),
-            since("NoPrimary", 10)
+            unavailability_of(&status("False", "NoPrimary", after)),
+            expected("NoPrimary", 10)
         );
         assert_eq!(
-            of(&status("False", "StandbysMissing", after)),
-            since("StandbysMissing", 60)
+            unavailability_of(&status("False", "StandbysMissing", after)),
+            expected("StandbysMissing", 60)
         );
-        let mut new = status("False", "NoPrimary", before);
-        new["lastFailover"] = Value::Null;
-        assert_eq!(of(&new), None, "the store has never had a primary");
+        let mut starting = status("False", "NoPrimary", before);
+        starting["lastFailover"] = Value::Null;
+        assert_eq!(unavailability_of(&starting), None, "the store has never had a primary");
     }
 
     #[test]
-    fn every_metric_is_documented_and_alerts_and_panels_name_no_other() {
+    fn docs_alerts_and_dashboards_match_exported_metrics() {
         let (reader, mut writer) = reflector::store();
         let status = status("False", "NoPrimary", "2026-11-22T11:00:00.000000Z");
         writer.apply_watcher_event(&Event::Apply(store(&status)));
-        let shown = Shown::default();
-        assert!(shown.set(reader).is_ok());
+        let store_cache = SharedStoreCache::default();
+        assert!(store_cache.set(reader).is_ok());
         let metrics =
-            crate::metrics::Metrics::with([Box::new(StoreMetrics(shown)) as Box<dyn Collector>]);
-        let text = metrics.text(Timestamp::now());
+            crate::metrics::Metrics::with_collectors([Box::new(StoreMetrics(store_cache)) as Box<dyn Collector>]);
+        let text = metrics.render(Timestamp::now());
         for line in [
             r#"domicile_store_instances_wanted{namespace="n",store="s"} 3"#,
             r#"domicile_store_instances_ready{namespace="n",store="s"} 2"#,
@@ -202,12 +202,12 @@ mod tests {
         let doc = include_str!("../../../docs/metrics.md");
         assert!(names.iter().all(|name| doc.contains(name)), "{names:?}");
         let alerts = include_str!("../../../charts/domicile/files/alerts/stores.yaml");
-        let board = include_str!("../../../charts/domicile/files/dashboards/stores.json");
-        for text in [alerts, board] {
-            let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-            let used: Vec<&str> = words.filter(|w| w.starts_with("domicile_store_")).collect();
+        let dashboard = include_str!("../../../charts/domicile/files/dashboards/stores.json");
+        for text in [alerts, dashboard] {
+            let tokens = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+            let used: Vec<&str> = tokens.filter(|w| w.starts_with("domicile_store_")).collect();
             assert!(
-                used.len() >= 3 && used.iter().all(|word| names.contains(word)),
+                used.len() >= 3 && used.iter().all(|token| names.contains(token)),
                 "{used:?}"
             );
         }

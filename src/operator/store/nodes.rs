@@ -14,60 +14,60 @@ use domicile_rules::residency::told_by_labels;
 
 /// The labels that a Region requires of its nodes, in addition to the verified region label.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Witnesses {
+pub struct NodeRequirements {
     /// The required labels. They are part of the affinity so that a stale verified region label
     /// cannot attract pods.
     pub labels: BTreeMap<String, String>,
     /// The label values that exclude a node from the Region.
-    pub except: BTreeMap<String, Vec<String>>,
+    pub excluded_labels: BTreeMap<String, Vec<String>>,
     /// Whether the labels alone identify the Region, so that nodes without a verified region label
     /// also qualify. Autoscalers add nodes only for labels that they know, and some clusters do not
     /// allow labeling nodes.
-    pub suffice: bool,
+    pub labels_suffice: bool,
 }
 
-impl Witnesses {
+impl NodeRequirements {
     /// Returns the requirements of the named Region, or empty requirements if it does not exist.
     #[must_use]
-    pub fn of(regions: &[Arc<Region>], region: &str) -> Self {
-        let all = || regions.iter().map(AsRef::as_ref);
-        let found = all().find(|r: &&Region| r.name_any() == region);
+    pub fn for_region(regions: &[Arc<Region>], region: &str) -> Self {
+        let all_regions = || regions.iter().map(AsRef::as_ref);
+        let found = all_regions().find(|r: &&Region| r.name_any() == region);
         found.map_or_else(Self::default, |found| Self {
             labels: found.spec.nodes.labels.clone(),
-            except: found.spec.nodes.except_labels.clone(),
-            suffice: told_by_labels(found, all()),
+            excluded_labels: found.spec.nodes.except_labels.clone(),
+            labels_suffice: told_by_labels(found, all_regions()),
         })
     }
 
     /// Returns a hash of the node selector terms for the region.
     #[must_use]
     pub fn hash(&self, region: &str) -> String {
-        hash(&json!(self.terms(region, &[])))
+        hash(&json!(self.selector_terms(region, &[])))
     }
 
     /// Returns the alternative node selector terms. Each term also includes the `extra`
     /// expressions.
     #[must_use]
-    pub fn terms(&self, region: &str, beside: &[Value]) -> Vec<Value> {
-        let shown = self.labels.iter().map(|(key, value)| one_of(key, value));
-        let except = self.except.iter();
-        let except = except
+    pub fn selector_terms(&self, region: &str, extra: &[Value]) -> Vec<Value> {
+        let required = self.labels.iter().map(|(key, value)| label_equals(key, value));
+        let excluded = self.excluded_labels.iter();
+        let excluded = excluded
             .map(|(key, values)| json!({ "key": key, "operator": "NotIn", "values": values }));
-        let shown: Vec<Value> = shown.chain(except).chain(beside.iter().cloned()).collect();
-        let with = |first: Value| {
-            let all: Vec<Value> = std::iter::once(first).chain(shown.clone()).collect();
-            json!({ "matchExpressions": all })
+        let required: Vec<Value> = required.chain(excluded).chain(extra.iter().cloned()).collect();
+        let term_with = |first: Value| {
+            let expressions: Vec<Value> = std::iter::once(first).chain(required.clone()).collect();
+            json!({ "matchExpressions": expressions })
         };
-        let mut terms = vec![with(one_of(labels::NODE_REGION, region))];
-        if self.suffice {
-            let unstamped = json!({ "key": labels::NODE_REGION, "operator": "DoesNotExist" });
-            terms.push(with(unstamped));
+        let mut terms = vec![term_with(label_equals(labels::NODE_REGION, region))];
+        if self.labels_suffice {
+            let unlabeled = json!({ "key": labels::NODE_REGION, "operator": "DoesNotExist" });
+            terms.push(term_with(unlabeled));
         }
         terms
     }
 }
 
-fn one_of(key: &str, value: &str) -> Value {
+fn label_equals(key: &str, value: &str) -> Value {
     json!({ "key": key, "operator": "In", "values": [value] })
 }
 
@@ -75,25 +75,25 @@ fn one_of(key: &str, value: &str) -> Value {
 ///
 /// The region is always required. The zone is required only until the PVC is bound, because the
 /// volume then determines the location and zone names can change.
-pub(super) fn affinity(
+pub(super) fn pod_affinity(
     store: &PrivacyDataStore,
-    place: &Placed,
-    bound: bool,
-    witnesses: &Witnesses,
+    placement: &Placed,
+    pvc_bound: bool,
+    requirements: &NodeRequirements,
 ) -> Value {
-    let zone = Some(&place.zone).filter(|z| !z.is_empty());
-    let zone = zone.map(|z| one_of(labels::NODE_ZONE, z));
-    let beside = zone.as_slice();
-    let terms = witnesses.terms(&place.region, if bound { &[] } else { beside });
-    let mut nodes = json!({
+    let zone = Some(&placement.zone).filter(|z| !z.is_empty());
+    let zone = zone.map(|z| label_equals(labels::NODE_ZONE, z));
+    let extra = zone.as_slice();
+    let terms = requirements.selector_terms(&placement.region, if pvc_bound { &[] } else { extra });
+    let mut node_affinity = json!({
         "requiredDuringSchedulingIgnoredDuringExecution": { "nodeSelectorTerms": terms },
     });
-    if let Some(zone) = zone.filter(|_| bound) {
-        nodes["preferredDuringSchedulingIgnoredDuringExecution"] =
+    if let Some(zone) = zone.filter(|_| pvc_bound) {
+        node_affinity["preferredDuringSchedulingIgnoredDuringExecution"] =
             json!([{ "weight": 100, "preference": { "matchExpressions": [zone] } }]);
     }
     json!({
-        "nodeAffinity": nodes,
+        "nodeAffinity": node_affinity,
         "podAntiAffinity": { "preferredDuringSchedulingIgnoredDuringExecution": [{
             "weight": 100,
             "podAffinityTerm": {
@@ -110,28 +110,28 @@ mod tests {
 
     /// Some clouds rename a machine's zone after a restart.
     #[test]
-    fn a_zone_is_required_until_there_is_a_volume_and_preferred_from_then_on() {
+    fn zone_is_required_until_pvc_is_bound_then_preferred() {
         let store: PrivacyDataStore = serde_json::from_value(json!({
             "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore", "metadata": { "name": "s" },
             "spec": { "residencyPolicyRef": { "name": "p" }, "placement": [], "storage": { "size": "1Gi" } },
         }))
         .unwrap();
-        let place = Placed {
+        let placement = Placed {
             slot: 1,
             region: "west".into(),
             zone: "a".into(),
         };
-        let asked = |bound: bool, how: &str| {
-            let all = affinity(&store, &place, bound, &Witnesses::default());
-            all["nodeAffinity"][how]
+        let constrains_zone = |pvc_bound: bool, field: &str| {
+            let built = pod_affinity(&store, &placement, pvc_bound, &NodeRequirements::default());
+            built["nodeAffinity"][field]
                 .to_string()
                 .contains(labels::NODE_ZONE)
         };
-        let (must, may) = (
+        let (required, preferred) = (
             "requiredDuringSchedulingIgnoredDuringExecution",
             "preferredDuringSchedulingIgnoredDuringExecution",
         );
-        assert!(asked(false, must) && !asked(false, may));
-        assert!(!asked(true, must) && asked(true, may));
+        assert!(constrains_zone(false, required) && !constrains_zone(false, preferred));
+        assert!(!constrains_zone(true, required) && constrains_zone(true, preferred));
     }
 }

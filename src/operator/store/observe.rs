@@ -14,23 +14,23 @@ use kube::{Api, ResourceExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::app_secret::{self, PASSWORD, Unusable};
-use super::build::needs_all;
+use super::app_secret::{self, PASSWORD_KEY, UnusablePassword};
+use super::build::commits_need_all_instances;
 use super::child_kinds::ChildKind;
-use super::elsewhere::look_from_here;
-use super::lost_volumes::VolumeReach;
-use super::other_ways::Way;
-use super::predecessor::inherited;
+use super::elsewhere::select_local_cluster;
+use super::lost_volumes::VolumeInfo;
+use super::other_ways::ConnectionVariant;
+use super::predecessor::is_owned_by_predecessor;
 use super::role_secrets::RoleSecrets;
-use super::room::wanted_size;
-use super::shared_secret::{self, SharedFacts};
+use super::room::desired_size;
+use super::shared_secret::{self, SharedSecretInfo};
 use super::storage;
-use super::stores::Stores;
+use super::stores::StoreControllerState;
 use super::validate::Problem;
 use super::witness_secret;
 use crate::common::certificates;
-use crate::common::context::{Context, bounded};
-use crate::common::settings::Forbearance;
+use crate::common::context::{Context, call_api};
+use crate::common::settings::EnforcementLimits;
 use domicile_api::privacy_data_store::{DeclaredRole, RefusedImage};
 use domicile_api::secrets::PasswordRef;
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, labels, names};
@@ -39,82 +39,82 @@ use domicile_rules::residency::volumes::Class;
 
 /// The state of a store and its environment at the start of a reconciliation.
 #[derive(Clone, Debug)]
-pub struct Observed {
+pub struct ObservedState {
     /// The store, read from the API server rather than the cache.
     pub store: Arc<PrivacyDataStore>,
     /// Why the store cannot run in this cluster, if `spec.clusters` does not match the operator's
     /// cluster name.
-    pub not_here: Option<String>,
+    pub cluster_mismatch: Option<String>,
     /// Facts about the Secret that the store's clusters share, or why it is unusable. `None` if the
     /// spec references none.
-    pub shared: Option<Result<SharedFacts, String>>,
+    pub shared_secret: Option<Result<SharedSecretInfo, String>>,
     /// Whether the instances have the current credentials for the witness bucket, or why those are
     /// unavailable. `None` if the spec names no bucket.
     pub witness: Option<Result<bool, Problem>>,
     pub namespace_labels: BTreeMap<String, String>,
     /// Whether the namespace is being deleted, so that no objects can be created in it.
-    pub namespace_ending: bool,
+    pub namespace_terminating: bool,
     /// The store's residency policy, if it exists.
     pub policy: Option<Arc<ResidencyPolicy>>,
     /// The policy that the namespace names as the upper bound for its stores, if it exists.
-    pub ceiling: Option<Arc<ResidencyPolicy>>,
+    pub namespace_policy: Option<Arc<ResidencyPolicy>>,
     /// The StorageClass for the PVCs that have yet to be created.
-    pub storage_class: StorageClassSeen,
+    pub storage_class: ObservedStorageClass,
     /// Whether each StorageClass allows volume expansion. Covers only the classes of volumes that
     /// need to grow.
-    pub growable: BTreeMap<String, bool>,
+    pub expandable_classes: BTreeMap<String, bool>,
     /// All Regions, sorted by name.
     pub regions: Vec<Arc<Region>>,
     pub nodes: Vec<NodeFacts>,
     /// The names of the cordoned nodes.
-    pub emptied: BTreeSet<String>,
+    pub cordoned_nodes: BTreeSet<String>,
     /// Whether a temporary standby was added to the spec so that a node can be drained. Set during
     /// planning.
-    pub makes_spare: bool,
+    pub adding_temporary_standby: bool,
     pub pods: Vec<Pod>,
     /// The store's PVCs, including those retained from an earlier store of the same name.
-    pub claims: Vec<PersistentVolumeClaim>,
+    pub pvcs: Vec<PersistentVolumeClaim>,
     /// The volumes bound to `pvcs`, by PVC name.
-    pub volumes: BTreeMap<String, VolumeReach>,
+    pub volumes: BTreeMap<String, VolumeInfo>,
     /// The store's other child objects, by kind and name.
     pub children: BTreeMap<(ChildKind, String), DynamicObject>,
     /// The store's CAs, if it has an active one.
-    pub authorities: Option<certificates::Authorities>,
+    pub cas: Option<certificates::CaSet>,
     /// The instance certificates, by instance name.
-    pub certificates: BTreeMap<String, certificates::CertificateFacts>,
+    pub certificates: BTreeMap<String, certificates::CertificateInfo>,
     /// The hash annotation of the application Secret, if the Secret exists. Empty if the Secret
     /// must be rewritten.
-    pub app_secret: Option<String>,
+    pub app_secret_hash: Option<String>,
     /// The hash annotations of the pooler and external connection Secrets that exist and have the
     /// application's password.
-    pub other_ways: BTreeMap<Way, String>,
+    pub variant_secret_hashes: BTreeMap<ConnectionVariant, String>,
     /// The problem with a user-supplied application password, if any.
-    pub unusable_password: Option<Unusable>,
+    pub unusable_password: Option<UnusablePassword>,
     /// The Secrets of the declared roles.
     pub roles: RoleSecrets,
     /// The UIDs of the store's Secrets, by name.
-    pub secrets: BTreeMap<String, String>,
+    pub secret_uids: BTreeMap<String, String>,
     /// The incompatible image from the spec, if `store` was changed to use the running image
     /// instead. Set by `image`.
     pub refused_image: Option<RefusedImage>,
     /// The objects of a deleted store of the same name that still await garbage collection.
-    pub inherited: Vec<String>,
+    pub predecessor_objects: Vec<String>,
     /// The term of the last failover for which this operator has emitted an event.
-    pub announced_failover: Option<i64>,
+    pub reported_failover_term: Option<i64>,
     /// The grace period and the rate limit for stopping instances that violate the residency
     /// policy.
-    pub forbearance: Forbearance,
+    pub enforcement_limits: EnforcementLimits,
     /// Whether the store must not be stopped for a residency violation now, because other stores
     /// were stopped recently.
-    pub held_back: bool,
+    pub stop_deferred: bool,
     /// The workflows whose ledger blocks deletion of the store. Read only while the store is being
     /// deleted.
-    pub keeps: Vec<String>,
+    pub blocking_workflows: Vec<String>,
 }
 
 /// The StorageClass that new PVCs would use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum StorageClassSeen {
+pub enum ObservedStorageClass {
     /// Every instance already has a PVC.
     #[default]
     NotNeeded,
@@ -126,34 +126,34 @@ pub enum StorageClassSeen {
 /// Reads the state of a store. Returns `None` if the store no longer exists, and fails if any read
 /// fails or times out.
 pub async fn observe(
-    stores: &Stores,
+    stores: &StoreControllerState,
     namespace: &str,
     name: &str,
-) -> anyhow::Result<Option<Observed>> {
+) -> anyhow::Result<Option<ObservedState>> {
     let ctx = &*stores.ctx;
     let api: Api<PrivacyDataStore> = Api::namespaced(ctx.client.clone(), namespace);
-    let Some(mut store) = bounded("get the store", api.get_opt(name)).await? else {
+    let Some(mut store) = call_api("get the store", api.get_opt(name)).await? else {
         return Ok(None);
     };
-    let not_here = look_from_here(&mut store.spec, &ctx.settings.cluster).err();
-    let ours = ListParams::default().labels(&format!("{}={name}", labels::STORE));
+    let cluster_mismatch = select_local_cluster(&mut store.spec, &ctx.settings.cluster).err();
+    let selector = ListParams::default().labels(&format!("{}={name}", labels::STORE));
 
     let namespaces: Api<Namespace> = Api::all(ctx.client.clone());
     let pods: Api<Pod> = Api::namespaced(ctx.client.clone(), namespace);
-    let claims: Api<PersistentVolumeClaim> = Api::namespaced(ctx.client.clone(), namespace);
+    let pvcs: Api<PersistentVolumeClaim> = Api::namespaced(ctx.client.clone(), namespace);
     let secrets: Api<Secret> = Api::namespaced(ctx.client.clone(), namespace);
-    let (namespace_object, pods, claims, secrets) = tokio::try_join!(
-        bounded("get the namespace", namespaces.get_opt(namespace)),
-        bounded("list pods", pods.list(&ours)),
-        bounded("list PVCs", claims.list(&ours)),
-        bounded("list Secrets", secrets.list(&ours)),
+    let (namespace_object, pods, pvcs, secrets) = tokio::try_join!(
+        call_api("get the namespace", namespaces.get_opt(namespace)),
+        call_api("list pods", pods.list(&selector)),
+        call_api("list PVCs", pvcs.list(&selector)),
+        call_api("list Secrets", secrets.list(&selector)),
     )?;
 
-    let password = named_password(ctx, &store).await?;
-    let shared = match &store.spec.shared_secret_ref {
-        Some(named) => {
-            let found = shared(ctx, &store).await?;
-            Some(shared_secret::facts(&named.name, found.as_ref()))
+    let password = referenced_password(ctx, &store).await?;
+    let shared_facts = match &store.spec.shared_secret_ref {
+        Some(reference) => {
+            let shared_secret_object = get_shared_secret(ctx, &store).await?;
+            Some(shared_secret::inspect(&reference.name, shared_secret_object.as_ref()))
         }
         None => None,
     };
@@ -161,16 +161,16 @@ pub async fn observe(
     let kinds = ChildKind::ALL.into_iter().map(|kind| {
         let api: Api<DynamicObject> =
             Api::namespaced_with(ctx.client.clone(), namespace, &kind.resource());
-        let ours = &ours;
+        let selector = &selector;
         async move {
-            let all = bounded("list the objects that the store owns", api.list(ours)).await?;
-            anyhow::Ok((kind, all.items))
+            let items = call_api("list the objects that the store owns", api.list(selector)).await?;
+            anyhow::Ok((kind, items.items))
         }
     });
     let lists = futures::future::try_join_all(kinds).await?;
     let children = lists
         .into_iter()
-        .flat_map(|(kind, all)| all.into_iter().map(move |o| ((kind, o.name_any()), o)))
+        .flat_map(|(kind, items)| items.into_iter().map(move |o| ((kind, o.name_any()), o)))
         .collect();
 
     let policy = |name: &str| {
@@ -183,72 +183,72 @@ pub async fn observe(
         .as_ref()
         .map(|n| n.labels().clone())
         .unwrap_or_default();
-    let emptied = ctx.cordoned();
-    let mut observed = Observed {
-        not_here,
-        shared,
+    let cordoned_nodes = ctx.cordoned_nodes();
+    let mut observed = ObservedState {
+        cluster_mismatch,
+        shared_secret: shared_facts,
         witness: witness_secret::observe(ctx, &store, &secrets.items).await?,
-        namespace_ending: namespace_object
+        namespace_terminating: namespace_object
             .as_ref()
             .is_none_or(|n| n.metadata.deletion_timestamp.is_some()),
         policy: policy(&store.spec.residency_policy_ref.name),
-        ceiling: namespace_labels
+        namespace_policy: namespace_labels
             .get(labels::RESIDENCY)
             .and_then(|name| policy(name)),
         namespace_labels,
-        storage_class: storage_class(ctx, &store, claims.items.len(), &emptied).await?,
-        growable: growable(ctx, &store, &claims.items).await?,
-        regions: sorted(ctx.regions.state()),
+        storage_class: get_storage_class(ctx, &store, pvcs.items.len(), &cordoned_nodes).await?,
+        expandable_classes: get_expandable_classes(ctx, &store, &pvcs.items).await?,
+        regions: sorted_by_name(ctx.regions.state()),
         nodes: ctx.node_facts_for(&store.spec.tolerations),
-        emptied,
-        makes_spare: false,
-        volumes: volumes(ctx, &claims.items).await?,
+        cordoned_nodes,
+        adding_temporary_standby: false,
+        volumes: get_volumes(ctx, &pvcs.items).await?,
         pods: pods.items,
-        claims: claims.items,
+        pvcs: pvcs.items,
         children,
-        authorities: None,
+        cas: None,
         certificates: BTreeMap::new(),
-        app_secret: None,
-        other_ways: BTreeMap::new(),
+        app_secret_hash: None,
+        variant_secret_hashes: BTreeMap::new(),
         unusable_password: None,
-        roles: RoleSecrets::of(&store, &secrets.items, &named_by_roles(ctx, &store).await?),
-        secrets: BTreeMap::new(),
+        roles: RoleSecrets::from_secrets(&store, &secrets.items, &referenced_role_passwords(ctx, &store).await?),
+        secret_uids: BTreeMap::new(),
         refused_image: None,
-        inherited: vec![],
-        announced_failover: store.uid().and_then(|uid| stores.announced_failover(&uid)),
-        forbearance: ctx.settings.forbearance,
-        held_back: false,
-        keeps: keeps(ctx, &store).await?,
+        predecessor_objects: vec![],
+        reported_failover_term: store.uid().and_then(|uid| stores.reported_failover_term(&uid)),
+        enforcement_limits: ctx.settings.enforcement_limits,
+        stop_deferred: false,
+        blocking_workflows: blocking_workflows(ctx, &store).await?,
         store: Arc::new(store),
     };
-    observed.note_inherited(secrets.iter().map(|s| &s.metadata));
+    observed.record_predecessor_objects(secrets.iter().map(|s| &s.metadata));
     let app = secrets
         .iter()
         .find(|s| s.name_any() == names::app_secret(name));
-    observed.unusable_password = Unusable::of(password.as_ref(), app);
-    let same = |s: &&Secret| {
+    observed.unusable_password = UnusablePassword::detect(password.as_ref(), app);
+    let has_app_password = |s: &&Secret| {
         app.is_some_and(|app| {
-            app_secret::password(app, PASSWORD) == app_secret::password(s, PASSWORD)
+            app_secret::read_password(app, PASSWORD_KEY) == app_secret::read_password(s, PASSWORD_KEY)
         })
     };
-    let hash = |way: Way| {
-        let mut all = secrets.iter();
-        let secret = all
-            .find(|s| s.name_any() == way.secret(name))
-            .filter(same)?;
-        let hash = secret.annotations().get(super::build::HASH)?;
-        Some((way, hash.clone()))
+    let hash = |variant: ConnectionVariant| {
+        let mut items = secrets.iter();
+        let secret = items
+            .find(|s| s.name_any() == variant.secret_name(name))
+            .filter(has_app_password)?;
+        let hash = secret.annotations().get(super::build::HASH_ANNOTATION)?;
+        Some((variant, hash.clone()))
     };
-    observed.other_ways = Way::ALL.into_iter().filter_map(hash).collect();
+    observed.variant_secret_hashes = ConnectionVariant::ALL.into_iter().filter_map(hash).collect();
     for secret in &secrets {
-        observed.note_secret(name, secret, password.as_ref());
+        observed.record_secret(name, secret, password.as_ref());
     }
     Ok(Some(observed))
 }
 
 /// Reads the application password from the Secret that the spec references. Returns `None` if the
 /// spec references none. The inner error explains why the password is unusable.
-pub(super) async fn named_password(
+pub(super) async fn referenced_password(
     ctx: &Context,
     store: &PrivacyDataStore,
 ) -> anyhow::Result<Option<Result<String, String>>> {
@@ -257,24 +257,24 @@ pub(super) async fn named_password(
             let field = "spec.database.passwordSecretRef";
             read_password(ctx, store, reference, field).await.map(Some)
         }
-        None => shared_password(ctx, store, shared_secret::PASSWORD).await,
+        None => shared_password(ctx, store, shared_secret::APP_PASSWORD_KEY).await,
     }
 }
 
 /// Fetches the Secret named in `spec.sharedSecretRef`. Returns `None` if the field is unset or the
 /// Secret does not exist.
-pub(super) async fn shared(
+pub(super) async fn get_shared_secret(
     ctx: &Context,
     store: &PrivacyDataStore,
 ) -> anyhow::Result<Option<Secret>> {
-    let Some(named) = &store.spec.shared_secret_ref else {
+    let Some(reference) = &store.spec.shared_secret_ref else {
         return Ok(None);
     };
     let namespace = store.namespace().unwrap_or_default();
     let secrets: Api<Secret> = Api::namespaced(ctx.client.clone(), &namespace);
-    bounded(
+    call_api(
         "read the Secret named in spec.sharedSecretRef",
-        secrets.get_opt(&named.name),
+        secrets.get_opt(&reference.name),
     )
     .await
 }
@@ -284,19 +284,19 @@ async fn shared_password(
     store: &PrivacyDataStore,
     key: &str,
 ) -> anyhow::Result<Option<Result<String, String>>> {
-    let Some(named) = &store.spec.shared_secret_ref else {
+    let Some(reference) = &store.spec.shared_secret_ref else {
         return Ok(None);
     };
-    let found = shared(ctx, store).await?;
+    let found = get_shared_secret(ctx, store).await?;
     // Never fall back to a generated password, which the other clusters would not have.
     Ok(Some(match found {
         Some(secret) => shared_secret::password(&secret, key),
-        None => Err(format!("Secret {} does not exist", named.name)),
+        None => Err(format!("Secret {} does not exist", reference.name)),
     }))
 }
 
 /// Like [`referenced_password`], for a declared role.
-pub(super) async fn named_by_role(
+pub(super) async fn referenced_role_password(
     ctx: &Context,
     store: &PrivacyDataStore,
     role: &DeclaredRole,
@@ -306,20 +306,20 @@ pub(super) async fn named_by_role(
             let field = "the role's passwordSecretRef";
             read_password(ctx, store, reference, field).await.map(Some)
         }
-        None => shared_password(ctx, store, &shared_secret::key_of(&role.name)).await,
+        None => shared_password(ctx, store, &shared_secret::role_password_key(&role.name)).await,
     }
 }
 
-async fn named_by_roles(
+async fn referenced_role_passwords(
     ctx: &Context,
     store: &PrivacyDataStore,
 ) -> anyhow::Result<BTreeMap<String, Result<String, String>>> {
-    let mut all = BTreeMap::new();
+    let mut passwords = BTreeMap::new();
     for role in &store.spec.roles {
-        let named = named_by_role(ctx, store, role).await?;
-        all.extend(named.map(|named| (role.name.clone(), named)));
+        let password = referenced_role_password(ctx, store, role).await?;
+        passwords.extend(password.map(|password| (role.name.clone(), password)));
     }
-    Ok(all)
+    Ok(passwords)
 }
 
 async fn read_password(
@@ -330,147 +330,147 @@ async fn read_password(
 ) -> anyhow::Result<Result<String, String>> {
     let namespace = store.namespace().unwrap_or_default();
     let secrets: Api<Secret> = Api::namespaced(ctx.client.clone(), &namespace);
-    let secret = bounded("read the password Secret", secrets.get_opt(name)).await?;
-    let named = format!("named in {field}");
-    let found = match secret.map(|s| app_secret::password(&s, key)) {
-        None => Err(format!("Secret {name}, {named}, does not exist: create it")),
+    let secret = call_api("read the password Secret", secrets.get_opt(name)).await?;
+    let origin = format!("named in {field}");
+    let result = match secret.map(|s| app_secret::read_password(&s, key)) {
+        None => Err(format!("Secret {name}, {origin}, does not exist: create it")),
         Some(Ok(None)) => Err(format!(
-            "Secret {name}, {named}, has no password under the key {key}: add it, or correct the key"
+            "Secret {name}, {origin}, has no password under the key {key}: add it, or correct the key"
         )),
         Some(Ok(Some(password))) => Ok(password),
-        Some(Err(words)) => Err(words),
+        Some(Err(message)) => Err(message),
     };
-    Ok(found)
+    Ok(result)
 }
 
 /// Returns the workflows whose ledger is in a store that is being deleted. Status entries for
 /// workflows that no longer exist are ignored.
-async fn keeps(ctx: &Context, store: &PrivacyDataStore) -> anyhow::Result<Vec<String>> {
+async fn blocking_workflows(ctx: &Context, store: &PrivacyDataStore) -> anyhow::Result<Vec<String>> {
     if store.metadata.deletion_timestamp.is_none() {
         return Ok(Vec::new());
     }
     let namespace = store.namespace().unwrap_or_default();
     let api: Api<RightsWorkflow> = Api::namespaced(ctx.client.clone(), &namespace);
-    let said = store.status.iter().flat_map(|s| &s.rights);
-    let mut all = Vec::new();
-    for entry in said.filter(|r| r.ledger) {
-        let found = bounded(
+    let grants = store.status.iter().flat_map(|s| &s.rights);
+    let mut workflows = Vec::new();
+    for entry in grants.filter(|r| r.ledger) {
+        let workflow = call_api(
             "get the RightsWorkflow",
             api.get_metadata_opt(&entry.workflow),
         )
         .await?;
-        let waits = |f: &String| f == labels::RIGHTS_FINALIZER;
-        if found.is_some_and(|w| w.finalizers().iter().any(waits)) {
-            all.push(entry.workflow.clone());
+        let is_rights_finalizer = |f: &String| f == labels::RIGHTS_FINALIZER;
+        if workflow.is_some_and(|w| w.finalizers().iter().any(is_rights_finalizer)) {
+            workflows.push(entry.workflow.clone());
         }
     }
-    all.sort();
-    Ok(all)
+    workflows.sort();
+    Ok(workflows)
 }
 
 /// Fetches the PersistentVolumes bound to the store's PVCs. Volumes are cluster-scoped, so they are
 /// read by name and never listed.
-async fn volumes(
+async fn get_volumes(
     ctx: &Context,
-    claims: &[PersistentVolumeClaim],
-) -> anyhow::Result<BTreeMap<String, VolumeReach>> {
+    pvcs: &[PersistentVolumeClaim],
+) -> anyhow::Result<BTreeMap<String, VolumeInfo>> {
     let api: Api<PersistentVolume> = Api::all(ctx.client.clone());
-    let named = claims.iter().filter_map(|claim| {
-        let volume = claim.spec.as_ref()?.volume_name.clone()?;
-        (!volume.is_empty()).then(|| (claim.name_any(), volume))
+    let bound_volumes = pvcs.iter().filter_map(|pvc| {
+        let volume = pvc.spec.as_ref()?.volume_name.clone()?;
+        (!volume.is_empty()).then(|| (pvc.name_any(), volume))
     });
-    let all = named.map(|(claim, volume)| {
+    let requests = bound_volumes.map(|(pvc, volume)| {
         let api = &api;
         async move {
-            let found = bounded("get the PersistentVolume", api.get_opt(&volume)).await?;
-            let none = VolumeReach {
-                gone: true,
-                ..VolumeReach::default()
+            let found = call_api("get the PersistentVolume", api.get_opt(&volume)).await?;
+            let missing = VolumeInfo {
+                missing: true,
+                ..VolumeInfo::default()
             };
-            let mut known = found.as_ref().map_or(none, VolumeReach::of);
-            if known.affinity.is_none() && !known.gone {
+            let mut info = found.as_ref().map_or(missing, VolumeInfo::from_volume);
+            if info.affinity.is_none() && !info.missing {
                 let class = found.and_then(|v| v.spec?.storage_class_name);
-                known.vouched = vouched(ctx, class.as_deref()).await?;
+                info.stays_in_region = class_stays_in_region(ctx, class.as_deref()).await?;
             }
-            Ok((claim, known))
+            Ok((pvc, info))
         }
     });
-    futures::future::join_all(all).await.into_iter().collect()
+    futures::future::join_all(requests).await.into_iter().collect()
 }
 
 /// Returns whether a StorageClass is annotated as keeping its volumes in their region.
-async fn vouched(ctx: &Context, class: Option<&str>) -> anyhow::Result<bool> {
+async fn class_stays_in_region(ctx: &Context, class: Option<&str>) -> anyhow::Result<bool> {
     let Some(class) = class.filter(|c| !c.is_empty()) else {
         return Ok(false);
     };
     let api: Api<StorageClass> = Api::all(ctx.client.clone());
-    let class = bounded("get the StorageClass", api.get_opt(class)).await?;
+    let class = call_api("get the StorageClass", api.get_opt(class)).await?;
     Ok(class.is_some_and(|c| {
-        let word = c.annotations().get(labels::STAYS_IN_REGION);
-        word.is_some_and(|w| w == "true")
+        let annotation = c.annotations().get(labels::STAYS_IN_REGION);
+        annotation.is_some_and(|w| w == "true")
     }))
 }
 
-const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
+const DEFAULT_CLASS_ANNOTATION: &str = "storageclass.kubernetes.io/is-default-class";
 
 /// Fetches the StorageClass for new PVCs. Skips the read if the store has all its PVCs, because the
 /// class then no longer matters.
-async fn storage_class(
+async fn get_storage_class(
     ctx: &Context,
     store: &PrivacyDataStore,
-    claims: usize,
-    emptied: &BTreeSet<String>,
-) -> anyhow::Result<StorageClassSeen> {
-    let asked: i32 = store.spec.instances();
-    let spare = !emptied.is_empty() && needs_all(store);
-    let wanted = asked + i32::from(spare);
-    if claims >= usize::try_from(wanted).unwrap_or(0) {
-        return Ok(StorageClassSeen::NotNeeded);
+    pvc_count: usize,
+    cordoned_nodes: &BTreeSet<String>,
+) -> anyhow::Result<ObservedStorageClass> {
+    let specified: i32 = store.spec.instances();
+    let needs_temporary_standby = !cordoned_nodes.is_empty() && commits_need_all_instances(store);
+    let desired = specified + i32::from(needs_temporary_standby);
+    if pvc_count >= usize::try_from(desired).unwrap_or(0) {
+        return Ok(ObservedStorageClass::NotNeeded);
     }
     let api: Api<StorageClass> = Api::all(ctx.client.clone());
     let name = store.spec.storage.storage_class_name.clone();
     let found = match &name {
-        Some(name) => bounded("get the StorageClass", api.get_opt(name)).await?,
+        Some(name) => call_api("get the StorageClass", api.get_opt(name)).await?,
         None => {
-            let all = bounded("list StorageClasses", api.list(&ListParams::default())).await?;
-            default_class(all.items)
+            let classes = call_api("list StorageClasses", api.list(&ListParams::default())).await?;
+            default_class(classes.items)
         }
     };
-    Ok(found.map_or(StorageClassSeen::Missing(name), |class| {
-        StorageClassSeen::Found(class_facts(&class))
+    Ok(found.map_or(ObservedStorageClass::Missing(name), |class| {
+        ObservedStorageClass::Found(class_facts(&class))
     }))
 }
 
 /// Returns whether each StorageClass allows expansion, for the classes of PVCs that are smaller
 /// than desired.
-async fn growable(
+async fn get_expandable_classes(
     ctx: &Context,
     store: &PrivacyDataStore,
-    claims: &[PersistentVolumeClaim],
+    pvcs: &[PersistentVolumeClaim],
 ) -> anyhow::Result<BTreeMap<String, bool>> {
     let api: Api<StorageClass> = Api::all(ctx.client.clone());
-    let mut all = BTreeMap::new();
-    for name in storage::classes_to_grow(claims, wanted_size(store, claims)) {
-        if let Some(class) = bounded("get the StorageClass", api.get_opt(name)).await? {
-            let grows = class.allow_volume_expansion == Some(true);
-            all.insert(name.to_owned(), grows);
+    let mut expandable = BTreeMap::new();
+    for name in storage::classes_needing_expansion(pvcs, desired_size(store, pvcs)) {
+        if let Some(class) = call_api("get the StorageClass", api.get_opt(name)).await? {
+            let allows_expansion = class.allow_volume_expansion == Some(true);
+            expandable.insert(name.to_owned(), allows_expansion);
         }
     }
-    Ok(all)
+    Ok(expandable)
 }
 
 /// Chooses among several default classes as the API server does: the newest, then the first by
 /// name.
-fn default_class(all: Vec<StorageClass>) -> Option<StorageClass> {
-    all.into_iter()
+fn default_class(classes: Vec<StorageClass>) -> Option<StorageClass> {
+    classes.into_iter()
         .filter(|c| {
             c.annotations()
-                .get(DEFAULT_CLASS)
+                .get(DEFAULT_CLASS_ANNOTATION)
                 .is_some_and(|v| v == "true")
         })
         .min_by_key(|c| {
-            let made = c.metadata.creation_timestamp.as_ref().map(|t| t.0);
-            (std::cmp::Reverse(made), c.name_any())
+            let created_at = c.metadata.creation_timestamp.as_ref().map(|t| t.0);
+            (std::cmp::Reverse(created_at), c.name_any())
         })
 }
 
@@ -491,44 +491,44 @@ fn class_facts(class: &StorageClass) -> Class {
     }
 }
 
-impl Observed {
+impl ObservedState {
     /// Records the objects that belong to a deleted store of the same name.
-    fn note_inherited<'a>(&mut self, secrets: impl Iterator<Item = &'a ObjectMeta>) {
-        let named = |kind: &str, object: &ObjectMeta| {
+    fn record_predecessor_objects<'a>(&mut self, secrets: impl Iterator<Item = &'a ObjectMeta>) {
+        let describe = |kind: &str, object: &ObjectMeta| {
             let name = object.name.as_deref().unwrap_or_default();
-            inherited(object, &self.store).then(|| format!("{kind} {name}"))
+            is_owned_by_predecessor(object, &self.store).then(|| format!("{kind} {name}"))
         };
-        let pods = self.pods.iter().filter_map(|p| named("pod", &p.metadata));
+        let pods = self.pods.iter().filter_map(|p| describe("pod", &p.metadata));
         let children = self.children.iter();
         let children =
-            children.filter_map(|((kind, _), o)| named(&format!("{kind:?}"), &o.metadata));
-        let secrets = secrets.filter_map(|s| named("Secret", s));
-        self.inherited = pods.chain(children).chain(secrets).collect();
+            children.filter_map(|((kind, _), o)| describe(&format!("{kind:?}"), &o.metadata));
+        let secrets = secrets.filter_map(|s| describe("Secret", s));
+        self.predecessor_objects = pods.chain(children).chain(secrets).collect();
     }
 
     /// Records the facts about a Secret that planning needs, but no secret values.
-    fn note_secret(
+    fn record_secret(
         &mut self,
         store: &str,
         secret: &Secret,
         password: Option<&Result<String, String>>,
     ) {
         let secret_name = secret.name_any();
-        self.secrets
+        self.secret_uids
             .insert(secret_name.clone(), secret.uid().unwrap_or_default());
         if secret_name == names::app_secret(store) {
-            let hash = secret.annotations().get(super::build::HASH).cloned();
-            let named = password.and_then(|p| p.as_deref().ok());
+            let hash = secret.annotations().get(super::build::HASH_ANNOTATION).cloned();
+            let referenced = password.and_then(|p| p.as_deref().ok());
             // If a key was removed or the password was edited, an empty hash causes a rewrite with
             // the current password.
-            self.app_secret = Some(
-                hash.filter(|_| app_secret::coherent(secret, named))
+            self.app_secret_hash = Some(
+                hash.filter(|_| app_secret::is_consistent(secret, referenced))
                     .unwrap_or_default(),
             );
         } else if secret_name == names::ca_secret(store) {
-            self.authorities = certificates::authorities(secret);
+            self.cas = certificates::parse_ca_set(secret);
         } else if let Some(instance) = secret.labels().get(labels::INSTANCE)
-            && let Some(facts) = certificates::facts(secret, "tls.crt", "tls.key")
+            && let Some(facts) = certificates::parse_certificate(secret, "tls.crt", "tls.key")
         {
             self.certificates.insert(instance.clone(), facts);
         }
@@ -536,7 +536,7 @@ impl Observed {
 }
 
 /// Sorts Regions by name, so that decisions do not depend on the cache's iteration order.
-fn sorted(mut regions: Vec<Arc<Region>>) -> Vec<Arc<Region>> {
+fn sorted_by_name(mut regions: Vec<Arc<Region>>) -> Vec<Arc<Region>> {
     regions.sort_by_key(|r| r.name_any());
     regions
 }

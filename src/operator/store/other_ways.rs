@@ -8,24 +8,24 @@ use std::collections::BTreeMap;
 use kube::ResourceExt;
 use serde_json::json;
 
-use super::app_secret::{AppSecret, PASSWORD, encoded};
+use super::app_secret::{AppSecret, PASSWORD_KEY, percent_encode};
 use crate::common::object_parts::hash;
 use domicile_api::{PrivacyDataStore, names};
 
 /// An alternative way to connect to a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Way {
+pub enum ConnectionVariant {
     /// Through the connection pooler.
     Pooler,
     /// From outside the Kubernetes cluster.
     External,
 }
 
-impl Way {
+impl ConnectionVariant {
     pub const ALL: [Self; 2] = [Self::Pooler, Self::External];
 
     #[must_use]
-    pub fn secret(self, store: &str) -> String {
+    pub fn secret_name(self, store: &str) -> String {
         match self {
             Self::Pooler => names::pooler(store),
             Self::External => names::external(store),
@@ -33,7 +33,7 @@ impl Way {
     }
 }
 
-impl std::fmt::Display for Way {
+impl std::fmt::Display for ConnectionVariant {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Pooler => "pooler clients",
@@ -44,52 +44,52 @@ impl std::fmt::Display for Way {
 
 /// The content of the connection Secret for one [`ConnectionVariant`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WaySecret {
-    pub way: Way,
+pub struct VariantSecret {
+    pub variant: ConnectionVariant,
     app: AppSecret,
 }
 
-impl WaySecret {
+impl VariantSecret {
     /// Derives the content from the application Secret. Returns `None` if the store does not enable
     /// the variant.
     #[must_use]
-    pub fn new(way: Way, store: &PrivacyDataStore, app: &AppSecret) -> Option<Self> {
+    pub fn new(variant: ConnectionVariant, store: &PrivacyDataStore, app: &AppSecret) -> Option<Self> {
         let mut app = app.clone();
-        match way {
-            Way::Pooler => {
+        match variant {
+            ConnectionVariant::Pooler => {
                 store.spec.pooler.as_ref()?;
                 let namespace = store.namespace().unwrap_or_default();
                 app.service = format!("{}.{namespace}.svc", names::pooler(&store.name_any()));
             }
-            Way::External => {
+            ConnectionVariant::External => {
                 let cluster = store.spec.cluster()?;
                 cluster.address.as_ref()?;
                 let address = |host: &String| {
-                    let Some(inside) = host.strip_suffix(".svc") else {
+                    let Some(local_host) = host.strip_suffix(".svc") else {
                         // An instance in a remote cluster already has an external host name.
                         return Some(host.clone());
                     };
-                    let (instance, _) = inside.split_once('.')?;
+                    let (instance, _) = local_host.split_once('.')?;
                     cluster.address_of(instance)
                 };
                 app.hosts = app.hosts.iter().filter_map(address).collect();
             }
         }
-        Some(Self { way, app })
+        Some(Self { variant, app })
     }
 
     /// Hashes the content without the password, together with the fingerprint of the CA bundle.
     #[must_use]
-    pub fn hash(&self, authority: &str) -> String {
-        hash(&json!([self.data("", ""), authority]))
+    pub fn hash(&self, ca_fingerprint: &str) -> String {
+        hash(&json!([self.data("", ""), ca_fingerprint]))
     }
 
     /// Returns the Secret's keys and values.
     #[must_use]
     pub fn data(&self, password: &str, ca: &str) -> BTreeMap<String, String> {
-        match self.way {
-            Way::Pooler => self.by_pooler(password, ca),
-            Way::External => {
+        match self.variant {
+            ConnectionVariant::Pooler => self.pooler_data(password, ca),
+            ConnectionVariant::External => {
                 let mut data = self.app.data(password, ca);
                 // No single external host name always points to the primary.
                 data.retain(|key, _| !["host", "database-url"].contains(&key.as_str()));
@@ -101,21 +101,21 @@ impl WaySecret {
     /// Returns the content for pooler clients. One host suffices because the pooler waits for a
     /// primary itself. JDBC prepared statements are disabled because old PgBouncer versions do not
     /// support them.
-    fn by_pooler(&self, password: &str, ca: &str) -> BTreeMap<String, String> {
+    fn pooler_data(&self, password: &str, ca: &str) -> BTreeMap<String, String> {
         let AppSecret {
             username,
             database,
             service,
-            mount,
+            mount_path,
             ..
         } = &self.app;
-        let (port, secret) = (names::POSTGRES_PORT, encoded(password));
-        let verified = format!("sslmode=verify-full&sslrootcert={mount}/ca.crt");
+        let (port, encoded_password) = (names::POSTGRES_PORT, percent_encode(password));
+        let tls_options = format!("sslmode=verify-full&sslrootcert={mount_path}/ca.crt");
         let uri =
-            format!("postgresql://{username}:{secret}@{service}:{port}/{database}?{verified}");
+            format!("postgresql://{username}:{encoded_password}@{service}:{port}/{database}?{tls_options}");
         let pairs = [
             ("username", username.clone()),
-            (PASSWORD, password.to_owned()),
+            (PASSWORD_KEY, password.to_owned()),
             ("database", database.clone()),
             ("host", service.clone()),
             ("port", port.to_string()),
@@ -124,7 +124,7 @@ impl WaySecret {
             (
                 "jdbc-uri",
                 format!(
-                    "jdbc:postgresql://{service}:{port}/{database}?user={username}&password={secret}&prepareThreshold=0&{verified}"
+                    "jdbc:postgresql://{service}:{port}/{database}?user={username}&password={encoded_password}&prepareThreshold=0&{tls_options}"
                 ),
             ),
             ("ca.crt", ca.to_owned()),

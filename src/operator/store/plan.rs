@@ -15,25 +15,25 @@ use std::time::Duration;
 use jiff::Timestamp;
 use kube::ResourceExt;
 
-use super::assess::{self, Situation};
+use super::assess::{self, AssessmentInput};
 use super::failover_events;
-use super::first_primary::{Founding, choose_first_primary, initialised, last_primary};
-use super::in_force::is_to_be_replaced;
-use super::instances::{Instance, instances, place};
-use super::lifecycle::{certify, populate, renew};
-use super::observe::Observed;
-use super::outside_copies::Outside;
-use super::predecessor::Remains;
+use super::first_primary::{FirstPrimary, choose_first_primary, is_initialized, last_primary_pvc};
+use super::in_force::needs_replacement;
+use super::instances::{Instance, collect_instances, compute_placement};
+use super::lifecycle::{ensure_certificate, ensure_pvc_and_pod, plan_rolling_update};
+use super::observe::ObservedState;
+use super::outside_copies::ResidencyViolations;
+use super::predecessor::PredecessorLeftovers;
 use super::primary::{self, Leader};
-use super::retirement::{Departures, retire, steps_of_deletion};
+use super::retirement::{InstanceRemovals, remove_surplus_instances, deletion_steps};
 use super::step::Step;
-use super::validate::{Lawful, Problem, validate};
+use super::validate::{ValidatedSpec, Problem, validate};
 use super::{
     annotations, elsewhere, image, kept_volumes, lost_volumes, rotation, spare_copy, storage,
 };
 use crate::common::settings::Settings;
-use crate::metrics::Residence;
-use children::furnish;
+use crate::metrics::ResidencySummary;
+use children::ensure_children;
 use domicile_api::residency_policy::Data;
 use domicile_api::{labels, names};
 use domicile_rules::placement::{self, Placed};
@@ -44,24 +44,24 @@ pub struct Plan {
     /// The writes to apply, in order. See `apply` for which failures abort the reconciliation.
     pub steps: Vec<Step>,
     /// The status to report.
-    pub draft: assess::Draft,
+    pub draft: assess::StatusDraft,
     /// When to reconcile again even if no watched object changes.
-    pub again: Option<Duration>,
+    pub requeue_after: Option<Duration>,
     /// The residency summary for the metrics, or `None` if the store was not checked against a
     /// policy.
-    pub residence: Option<Residence>,
+    pub residency: Option<ResidencySummary>,
     /// Set if these steps take a serving store down because of residency violations. Such a stop is
     /// rate-limited unless a user has confirmed it.
-    pub stops_the_store: Option<StopOrder>,
+    pub stop_mode: Option<StopMode>,
 }
 
 /// Whether stopping a store is subject to the operator's rate limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StopOrder {
+pub enum StopMode {
     /// The stop waits until the rate limit allows it.
-    InTurn,
+    RateLimited,
     /// A user has confirmed the stop, which bypasses the rate limit.
-    Now,
+    Immediate,
 }
 
 impl Plan {
@@ -69,7 +69,7 @@ impl Plan {
     /// must wait for the last attestation, because the store is not reconciled again once its
     /// finalizer is removed.
     #[must_use]
-    pub fn steps_and_release(&self) -> (&[Step], &[Step]) {
+    pub fn split_final_steps(&self) -> (&[Step], &[Step]) {
         if matches!(self.steps.last(), Some(Step::RemoveFinalizer)) {
             (&[], &self.steps)
         } else {
@@ -79,74 +79,74 @@ impl Plan {
 
     /// Returns a plan that only maintains existing certificates, which would otherwise expire while
     /// the store waits for user action.
-    fn renewing(observed: &Observed, now: Timestamp, draft: assess::Draft) -> Self {
-        let mut plan = Self::only(draft);
+    fn certificates_only(observed: &ObservedState, now: Timestamp, draft: assess::StatusDraft) -> Self {
+        let mut plan = Self::status_only(draft);
         for instance in observed.certificates.keys() {
-            certify(observed, instance, now, &mut plan.steps);
+            ensure_certificate(observed, instance, now, &mut plan.steps);
         }
         plan
     }
 
     /// Returns a plan without steps.
-    fn only(draft: assess::Draft) -> Self {
+    fn status_only(draft: assess::StatusDraft) -> Self {
         Self {
             steps: Vec::new(),
             draft,
-            again: None,
-            residence: None,
-            stops_the_store: None,
+            requeue_after: None,
+            residency: None,
+            stop_mode: None,
         }
     }
 }
 
 /// Plans one reconciliation of the observed store.
 #[must_use]
-pub fn plan(observed: &Observed, settings: &Settings, now: Timestamp) -> Plan {
+pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Plan {
     let store = &observed.store;
     let deleted = store.metadata.deletion_timestamp.is_some();
     // A deleted store is reconciled as usual while it holds a workflow's requests, which must be
     // closed first.
-    if deleted && observed.keeps.is_empty() {
+    if deleted && observed.blocking_workflows.is_empty() {
         return Plan {
-            steps: steps_of_deletion(observed),
+            steps: deletion_steps(observed),
             draft: assess::deleting(observed),
-            again: None,
-            residence: None,
-            stops_the_store: None,
+            requeue_after: None,
+            residency: None,
+            stop_mode: None,
         };
     }
-    if observed.namespace_ending {
-        return Plan::only(assess::deleting(observed));
+    if observed.namespace_terminating {
+        return Plan::status_only(assess::deleting(observed));
     }
     if store
         .annotations()
         .get(labels::PAUSE)
         .is_some_and(|v| v == "true")
     {
-        return Plan::renewing(observed, now, assess::paused(observed));
+        return Plan::certificates_only(observed, now, assess::paused(observed));
     }
-    if let Some(remains) = Remains::of(observed) {
+    if let Some(leftovers) = PredecessorLeftovers::detect(observed) {
         return Plan {
-            steps: remains.forget(),
-            ..Plan::only(assess::succeeding(observed, &remains.words()))
+            steps: leftovers.cleanup_steps(),
+            ..Plan::status_only(assess::waiting_for_predecessor(observed, &leftovers.message()))
         };
     }
-    let going_on = image::without_refused(observed);
-    let observed = going_on.as_ref().unwrap_or(observed);
-    let with_spare = spare_copy::with_spare(observed);
-    let observed = with_spare.as_ref().unwrap_or(observed);
+    let with_fallback = image::with_fallback_image(observed);
+    let observed = with_fallback.as_ref().unwrap_or(observed);
+    let with_standby = spare_copy::with_temporary_standby(observed);
+    let observed = with_standby.as_ref().unwrap_or(observed);
     let store = &observed.store;
-    let Decided {
-        lawful,
-        outside,
+    let PlanBasis {
+        validated,
+        violations,
         placement,
         primary,
         term,
-        first,
+        record_primary,
         mut instances,
-    } = match decide(observed, now) {
-        Ok(decided) => decided,
-        Err(draft) => return Plan::renewing(observed, now, *draft),
+    } = match build_plan_basis(observed, now) {
+        Ok(basis) => basis,
+        Err(draft) => return Plan::certificates_only(observed, now, *draft),
     };
     let mut steps = Vec::new();
     if !store
@@ -157,109 +157,109 @@ pub fn plan(observed: &Observed, settings: &Settings, now: Timestamp) -> Plan {
     {
         steps.push(Step::AddFinalizer);
     }
-    steps.extend(first);
+    steps.extend(record_primary);
     let leader = Leader {
         name: &primary,
         term,
     };
 
     // Handle the primary first, so that a failure for a standby cannot block its recovery.
-    instances.sort_by_key(|i| (i.name != primary, i.place.slot));
+    instances.sort_by_key(|i| (i.name != primary, i.placement.slot));
     // Fencing comes before the steps that create objects and can fail.
-    let again = outside.stop(observed, leader, now, &mut steps);
-    outside.mark(observed, now, &mut steps);
-    outside.answer(observed, &mut steps);
-    furnish(
+    let fencing_delay = violations.plan_fencing(observed, leader, now, &mut steps);
+    violations.plan_pvc_annotations(observed, now, &mut steps);
+    violations.consume_confirmation(observed, &mut steps);
+    ensure_children(
         observed,
-        &lawful,
+        &validated,
         &placement.placed,
         settings,
         now,
         &mut steps,
     );
     for instance in &instances {
-        certify(observed, &instance.name, now, &mut steps);
-        populate(observed, &lawful, instance, leader, settings, &mut steps);
+        ensure_certificate(observed, &instance.name, now, &mut steps);
+        ensure_pvc_and_pod(observed, &validated, instance, leader, settings, &mut steps);
     }
-    let rotating = rotation::rotate(observed, &instances, now, &mut steps);
-    lost_volumes::replace(observed, &instances, leader, now, &mut steps);
-    storage::tend(observed, &instances, &primary, &mut steps);
-    let renewing = renew(
+    let rotation_delay = rotation::plan_rotation(observed, &instances, now, &mut steps);
+    lost_volumes::replace_lost_volume(observed, &instances, leader, now, &mut steps);
+    storage::reconcile_pvcs(observed, &instances, &primary, &mut steps);
+    let is_rolling_update = plan_rolling_update(
         observed,
         &instances,
         &primary,
-        (&lawful, &outside),
+        (&validated, &violations),
         (settings, now),
         &mut steps,
     );
-    let outdated = |i: &Instance<'_>| is_to_be_replaced(observed, &instances, i, settings);
-    let turn = elsewhere::until_turn(observed, instances.iter().any(outdated));
-    let departures = Departures::of(observed, &lawful, &placement, &instances, &outside, leader);
-    if lawful.problems.is_empty() && !renewing {
-        retire(observed, &placement, &departures, &primary, &mut steps);
+    let is_outdated = |i: &Instance<'_>| needs_replacement(observed, &instances, i, settings);
+    let slot_delay = elsewhere::slot_requeue_delay(observed, instances.iter().any(is_outdated));
+    let departures = InstanceRemovals::compute(observed, &validated, &placement, &instances, &violations, leader);
+    if validated.problems.is_empty() && !is_rolling_update {
+        remove_surplus_instances(observed, &placement, &departures, &primary, &mut steps);
     }
-    spare_copy::keep(observed, &instances, &mut steps);
-    outside.erase(observed, leader, now, &mut steps);
-    annotations::answer(observed, &lawful, leader, now, &mut steps);
-    if let Some(event) = failover_events::due(store, observed.announced_failover, now) {
-        steps.push(Step::AnnounceFailover(event));
+    spare_copy::make_pvcs_permanent(observed, &instances, &mut steps);
+    violations.plan_erasure(observed, leader, now, &mut steps);
+    annotations::resolve_requests(observed, &validated, leader, now, &mut steps);
+    if let Some(event) = failover_events::pending_event(store, observed.reported_failover_term, now) {
+        steps.push(Step::EmitFailoverEvent(event));
     }
-    instances.sort_by_key(|i| i.place.slot);
-    let ends = outside.tolerated.until().map(|until| {
-        let left = now.duration_until(until);
-        Duration::try_from(left).unwrap_or_default()
+    instances.sort_by_key(|i| i.placement.slot);
+    let tolerance_delay = violations.tolerated.deadline().map(|until| {
+        let remaining = now.duration_until(until);
+        Duration::try_from(remaining).unwrap_or_default()
     });
-    let mut draft = assess::assess(&Situation {
+    let mut draft = assess::assess(&AssessmentInput {
         observed,
-        lawful: &lawful,
+        validated: &validated,
         placement: &placement,
         instances: &instances,
-        outside: &outside,
+        violations: &violations,
         departures: &departures,
         leader,
         settings,
         now,
     });
-    let certified = rotation::verdict(observed, &instances, now);
-    draft.verdicts.push(certified);
-    let mut provisioned = storage::verdict(observed, &instances);
-    if let Some(words) = kept_volumes::words(observed, &draft.kept_volumes, leader) {
-        provisioned.message = format!("{}; {words}", provisioned.message);
+    let certified = rotation::certified_condition(observed, &instances, now);
+    draft.conditions.push(certified);
+    let mut provisioned = storage::provisioned_condition(observed, &instances);
+    if let Some(retained_message) = kept_volumes::retained_volumes_message(observed, &draft.retained_volumes, leader) {
+        provisioned.message = format!("{}; {retained_message}", provisioned.message);
     }
-    draft.verdicts.push(provisioned);
+    draft.conditions.push(provisioned);
     if deleted {
-        assess::held(&mut draft, &observed.keeps);
+        assess::set_deletion_blocked(&mut draft, &observed.blocking_workflows);
     }
     Plan {
         steps,
         draft,
-        again: again
+        requeue_after: fencing_delay
             .into_iter()
-            .chain(rotating)
-            .chain(ends)
-            .chain(turn)
+            .chain(rotation_delay)
+            .chain(tolerance_delay)
+            .chain(slot_delay)
             .min(),
-        residence: Some(outside.residence(observed, &lawful, now)),
-        stops_the_store: outside.stops_the_store.then_some(if outside.confirmed {
-            StopOrder::Now
+        residency: Some(violations.summary(observed, &validated, now)),
+        stop_mode: violations.causes_outage.then_some(if violations.confirmed {
+            StopMode::Immediate
         } else {
-            StopOrder::InTurn
+            StopMode::RateLimited
         }),
     }
 }
 
 /// The decisions that the rest of the plan depends on: permitted regions, violations, placement and
 /// the primary.
-pub(super) struct Decided<'a> {
-    pub(super) lawful: Lawful,
-    pub(super) outside: Outside,
+pub(super) struct PlanBasis<'a> {
+    pub(super) validated: ValidatedSpec,
+    pub(super) violations: ResidencyViolations,
     pub(super) placement: placement::Placement,
     /// The name of the primary instance.
     pub(super) primary: String,
     /// The primary's term.
     pub(super) term: i64,
     /// The step that records the first primary, if one has just been chosen.
-    pub(super) first: Option<Step>,
+    pub(super) record_primary: Option<Step>,
     /// The observed objects of each placed instance.
     pub(super) instances: Vec<Instance<'a>>,
 }
@@ -269,53 +269,53 @@ pub(super) struct Decided<'a> {
 /// Returns the status to report if the store cannot be reconciled. Its instances are then left
 /// untouched, so that a policy that is briefly missing (renamed or re-applied) does not take the
 /// store down.
-pub(super) fn decide(
-    observed: &Observed,
+pub(super) fn build_plan_basis(
+    observed: &ObservedState,
     now: Timestamp,
-) -> Result<Decided<'_>, Box<assess::Draft>> {
+) -> Result<PlanBasis<'_>, Box<assess::StatusDraft>> {
     let stalled = |problems: &[_]| Box::new(assess::stalled(observed, problems));
     let store = &observed.store;
-    let lawful = validate(observed).map_err(|problem| stalled(&[problem]))?;
-    let known = primary::of(store);
-    let primary = known.map(|l| l.name.to_owned());
-    if primary.is_none() && !lawful.problems.is_empty() {
-        return Err(stalled(&lawful.problems));
+    let validated = validate(observed).map_err(|problem| stalled(&[problem]))?;
+    let current = primary::current(store);
+    let primary = current.map(|l| l.name.to_owned());
+    if primary.is_none() && !validated.problems.is_empty() {
+        return Err(stalled(&validated.problems));
     }
 
     // The instance that holds the data is placed before slots are assigned to the others.
-    let made = primary.clone().filter(|name| is_made(observed, name));
-    let founder = made.or_else(|| Some(last_primary(observed)?.1.name_any()));
-    let founder = founder.or_else(|| primary.clone());
-    let outside = Outside::of(observed, &lawful, founder.as_deref(), now);
-    let placement = place(observed, &lawful, founder.as_deref(), &outside);
-    let on_record = primary.filter(|p| {
-        elsewhere::is_elsewhere(store, p)
-            || !unlawful_and_unmade(observed, &lawful, &placement.placed, p)
+    let created_primary = primary.clone().filter(|name| was_created(observed, name));
+    let data_holder = created_primary.or_else(|| Some(last_primary_pvc(observed)?.1.name_any()));
+    let data_holder = data_holder.or_else(|| primary.clone());
+    let violations = ResidencyViolations::detect(observed, &validated, data_holder.as_deref(), now);
+    let placement = compute_placement(observed, &validated, data_holder.as_deref(), &violations);
+    let recorded_primary = primary.filter(|p| {
+        elsewhere::is_remote(store, p)
+            || !must_choose_new_primary(observed, &validated, &placement.placed, p)
     });
-    let (primary, term, first) = match on_record {
-        Some(primary) => (primary, known.map_or(1, |l| l.term), None),
-        None => match first_primary(observed, &lawful, &placement.placed) {
-            Ok(Some(Founding { name, term })) => {
+    let (primary, term, record_primary) = match recorded_primary {
+        Some(primary) => (primary, current.map_or(1, |l| l.term), None),
+        None => match first_primary(observed, &validated, &placement.placed) {
+            Ok(Some(FirstPrimary { name, term })) => {
                 let term = term.max(status_term(observed).map_or(0, |t| t.saturating_add(1)));
-                let first = Step::RecordPrimary {
+                let record_primary = Step::RecordPrimary {
                     name: name.clone(),
                     term,
-                    instead_of: store.status.as_ref().and_then(|s| s.primary.clone()),
+                    previous: store.status.as_ref().and_then(|s| s.primary.clone()),
                 };
-                (name, term, Some(first))
+                (name, term, Some(record_primary))
             }
-            Ok(None) => return Err(Box::new(assess::waiting(observed, &lawful, &placement))),
+            Ok(None) => return Err(Box::new(assess::waiting_for_node(observed, &validated, &placement))),
             Err(problem) => return Err(stalled(&[problem])),
         },
     };
-    let instances = instances(observed, &placement.placed);
-    Ok(Decided {
-        lawful,
-        outside,
+    let instances = collect_instances(observed, &placement.placed);
+    Ok(PlanBasis {
+        validated,
+        violations,
         placement,
         primary,
         term,
-        first,
+        record_primary,
         instances,
     })
 }
@@ -323,22 +323,22 @@ pub(super) fn decide(
 /// Chooses the first primary. If another Kubernetes cluster bootstraps the database, no local
 /// instance is chosen, regardless of existing volumes.
 fn first_primary(
-    observed: &Observed,
-    lawful: &Lawful,
+    observed: &ObservedState,
+    validated: &ValidatedSpec,
     placed: &[Placed],
-) -> Result<Option<Founding>, Problem> {
-    match elsewhere::founder(&observed.store) {
-        Some(name) => Ok(Some(Founding { name, term: 1 })),
-        None => choose_first_primary(observed, lawful, placed),
+) -> Result<Option<FirstPrimary>, Problem> {
+    match elsewhere::remote_bootstrap_primary(&observed.store) {
+        Some(name) => Ok(Some(FirstPrimary { name, term: 1 })),
+        None => choose_first_primary(observed, validated, placed),
     }
 }
 
 /// Returns whether the recorded primary was ever created.
-fn is_made(observed: &Observed, primary: &str) -> bool {
-    observed.claims.iter().any(|c| c.name_any() == primary) || initialised(observed)
+fn was_created(observed: &ObservedState, primary: &str) -> bool {
+    observed.pvcs.iter().any(|c| c.name_any() == primary) || is_initialized(observed)
 }
 
-fn status_term(observed: &Observed) -> Option<i64> {
+fn status_term(observed: &ObservedState) -> Option<i64> {
     observed.store.status.as_ref().and_then(|s| s.term)
 }
 
@@ -347,16 +347,16 @@ fn status_term(observed: &Observed) -> Option<i64> {
 ///
 /// This happens if the nodes or the spec changed after it was recorded. Another primary may then be
 /// chosen.
-fn unlawful_and_unmade(
-    observed: &Observed,
-    lawful: &Lawful,
+fn must_choose_new_primary(
+    observed: &ObservedState,
+    validated: &ValidatedSpec,
     placed: &[Placed],
     primary: &str,
 ) -> bool {
     let store = observed.store.name_any();
-    let lawfully_placed = placed.iter().any(|p| {
+    let has_permitted_placement = placed.iter().any(|p| {
         names::instance(&store, p.slot) == primary
-            && lawful.permissions.permits(Data::Primary, &p.region)
+            && validated.permissions.permits(Data::Primary, &p.region)
     });
-    !is_made(observed, primary) && !lawfully_placed
+    !was_created(observed, primary) && !has_permitted_placement
 }

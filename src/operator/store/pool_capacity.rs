@@ -10,7 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::runtime::events::{Event, EventType};
 
 use super::image;
-use crate::common::owned_objects::{ACTION, short};
+use crate::common::owned_objects::{EVENT_ACTION, truncate_note};
 use domicile_api::conditions::{ConditionDraft, POOLS_FIT, reasons};
 use domicile_api::privacy_data_store::PrivacyDataStoreSpec;
 use domicile_api::{PrivacyDataStore, parameters};
@@ -68,7 +68,7 @@ fn count_databases(spec: &PrivacyDataStoreSpec, role: &str) -> u64 {
 /// Counts the connections that applications cannot use. Until an instance reports its version, assumes one with `reserved_connections`.
 fn count_reserved(store: &PrivacyDataStore, max_connections: u64) -> u64 {
     let instances = store.status.iter().flat_map(|status| &status.instances);
-    let reserved = match instances.filter_map(image::major).min() {
+    let reserved = match instances.filter_map(image::major_version).min() {
         Some(..16) => 0,
         _ => parameters::reserved_connections(max_connections),
     };
@@ -83,8 +83,8 @@ pub fn warning(old: &[Condition], new: &[Condition]) -> Option<Event> {
     (!old.iter().any(|c| too_large(&c))).then(|| Event {
         type_: EventType::Warning,
         reason: condition.reason.clone(),
-        note: Some(short(&condition.message)),
-        action: ACTION.to_owned(),
+        note: Some(truncate_note(&condition.message)),
+        action: EVENT_ACTION.to_owned(),
         secondary: None,
     })
 }
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn pools_of_all_roles_and_databases_are_compared_with_the_unreserved_connections() {
+    fn compares_total_pool_size_with_unreserved_connections() {
         let second_role = json!({ "roles": [{ "name": "billing" }] });
         let limited =
             |limit: i32| json!({ "roles": [{ "name": "billing", "connectionLimit": limit }] });

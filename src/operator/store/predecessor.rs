@@ -7,20 +7,20 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
 
-use super::lifecycle::ending;
-use super::observe::Observed;
+use super::lifecycle::is_pvc_terminating;
+use super::observe::ObservedState;
 use super::primary;
 use super::step::Step;
 use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::InstanceStatus;
 
 /// The maximum number of objects listed in the status message.
-const NAMED: usize = 5;
+const MAX_LISTED_OBJECTS: usize = 5;
 
 /// Returns whether an object is controlled by a store with a different UID, which means an earlier
 /// store of the same name.
 #[must_use]
-pub fn inherited(object: &ObjectMeta, store: &PrivacyDataStore) -> bool {
+pub fn is_owned_by_predecessor(object: &ObjectMeta, store: &PrivacyDataStore) -> bool {
     let mut owners = object.owner_references.iter().flatten();
     owners.any(|o| {
         o.controller == Some(true)
@@ -31,59 +31,59 @@ pub fn inherited(object: &ObjectMeta, store: &PrivacyDataStore) -> bool {
 
 /// The leftovers that must disappear before a new store chooses its first primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Remains {
+pub struct PredecessorLeftovers {
     /// The objects that have yet to be deleted.
     objects: Vec<String>,
     /// The names of old instances that no longer run, but wrote to the new store's status.
-    reports: Vec<String>,
+    stale_instances: Vec<String>,
 }
 
-impl Remains {
+impl PredecessorLeftovers {
     /// Returns the leftovers, or `None` if there are none or the store already has a primary.
     #[must_use]
-    pub fn of(observed: &Observed) -> Option<Self> {
-        if primary::of(&observed.store).is_some() {
+    pub fn detect(observed: &ObservedState) -> Option<Self> {
+        if primary::current(&observed.store).is_some() {
             return None;
         }
-        let claims = observed.claims.iter().filter(|c| ending(c));
-        let claims = claims.map(|c| format!("PVC {}", c.name_any()));
-        let runs = |name: &str| observed.pods.iter().any(|p| p.name_any() == name);
-        let said = observed.store.status.iter().flat_map(|s| &s.instances);
-        let speaks = |e: &&InstanceStatus| e.role.is_some() || e.system_identifier.is_some();
-        let remains = Self {
-            objects: claims.chain(observed.inherited.iter().cloned()).collect(),
-            reports: said
-                .filter(speaks)
-                .filter(|e| !runs(&e.name))
+        let pvcs = observed.pvcs.iter().filter(|c| is_pvc_terminating(c));
+        let pvcs = pvcs.map(|c| format!("PVC {}", c.name_any()));
+        let has_pod = |name: &str| observed.pods.iter().any(|p| p.name_any() == name);
+        let statuses = observed.store.status.iter().flat_map(|s| &s.instances);
+        let has_reported = |e: &&InstanceStatus| e.role.is_some() || e.system_identifier.is_some();
+        let leftovers = Self {
+            objects: pvcs.chain(observed.predecessor_objects.iter().cloned()).collect(),
+            stale_instances: statuses
+                .filter(has_reported)
+                .filter(|e| !has_pod(&e.name))
                 .map(|e| e.name.clone())
                 .collect(),
         };
-        (!remains.objects.is_empty() || !remains.reports.is_empty()).then_some(remains)
+        (!leftovers.objects.is_empty() || !leftovers.stale_instances.is_empty()).then_some(leftovers)
     }
 
     /// Returns the steps that remove the old instances' status entries, which would make the new
     /// store appear to hold data.
     #[must_use]
-    pub fn forget(&self) -> Vec<Step> {
-        let all = self.reports.iter().cloned();
-        all.map(|name| Step::ForgetInstance { name }).collect()
+    pub fn cleanup_steps(&self) -> Vec<Step> {
+        let names = self.stale_instances.iter().cloned();
+        names.map(|name| Step::RemoveInstanceStatus { name }).collect()
     }
 
     /// Returns a status message that lists the leftovers.
     #[must_use]
-    pub fn words(&self) -> String {
-        let mut named: Vec<&str> = self.objects.iter().map(String::as_str).collect();
-        if named.len() > NAMED {
-            named.truncate(NAMED);
-            named.push("…");
+    pub fn message(&self) -> String {
+        let mut listed: Vec<&str> = self.objects.iter().map(String::as_str).collect();
+        if listed.len() > MAX_LISTED_OBJECTS {
+            listed.truncate(MAX_LISTED_OBJECTS);
+            listed.push("…");
         }
-        let what = if named.is_empty() {
+        let summary = if listed.is_empty() {
             "the status entries of its instances".to_owned()
         } else {
-            named.join(", ")
+            listed.join(", ")
         };
         format!(
-            "waiting for the cleanup of a deleted store with the same name: {what} (a PVC is not removed while a pod uses it)"
+            "waiting for the cleanup of a deleted store with the same name: {summary} (a PVC is not removed while a pod uses it)"
         )
     }
 }
@@ -94,20 +94,20 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn an_object_of_a_store_with_another_uid_is_inherited_and_an_orphan_is_not() {
+    fn detects_predecessor_by_owner_uid_and_ignores_orphans() {
         let store: PrivacyDataStore = serde_json::from_value(json!({
             "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore", "metadata": { "name": "s", "uid": "new" },
             "spec": { "residencyPolicyRef": { "name": "p" }, "placement": [], "storage": { "size": "1Gi" } },
         }))
         .unwrap();
-        let of = |owners: serde_json::Value| {
+        let is_leftover = |owners: serde_json::Value| {
             let object = serde_json::from_value(json!({ "ownerReferences": owners })).unwrap();
-            inherited(&object, &store)
+            is_owned_by_predecessor(&object, &store)
         };
         let owner = |kind: &str, uid: &str| json!([{ "apiVersion": "domicile.dev/v1alpha1", "kind": kind, "name": "s", "uid": uid, "controller": true }]);
-        assert!(of(owner("PrivacyDataStore", "old")));
-        assert!(!of(owner("PrivacyDataStore", "new")));
-        assert!(!of(owner("RightsWorkflow", "old")));
-        assert!(!of(json!([])));
+        assert!(is_leftover(owner("PrivacyDataStore", "old")));
+        assert!(!is_leftover(owner("PrivacyDataStore", "new")));
+        assert!(!is_leftover(owner("RightsWorkflow", "old")));
+        assert!(!is_leftover(json!([])));
     }
 }

@@ -20,7 +20,7 @@ pub struct Leader<'a> {
 /// An instance that reports itself as primary in at least the recorded term takes precedence.
 /// Otherwise the recorded primary is returned.
 #[must_use]
-pub fn of(store: &PrivacyDataStore) -> Option<Leader<'_>> {
+pub fn current(store: &PrivacyDataStore) -> Option<Leader<'_>> {
     let status = store.status.as_ref()?;
     let recorded = Leader {
         name: status.primary.as_deref()?,
@@ -28,27 +28,27 @@ pub fn of(store: &PrivacyDataStore) -> Option<Leader<'_>> {
     };
     // An instance that has just stepped down may report the new term before it updates its role.
     // The configuration that the new primary reports breaks the tie.
-    let agreed = |name: &str, term: i64| {
+    let matches_configuration = |name: &str, term: i64| {
         status
             .configuration
             .as_ref()
             .is_some_and(|c| c.term == term && c.primary.as_deref().map(instance_of) == Some(name))
     };
-    let here = status.instances.iter();
-    let here = here.map(|e| (e.name.as_str(), e.role, e.term, e.ready));
-    let elsewhere = status.elsewhere.iter();
-    let elsewhere = elsewhere.map(|e| (e.name.as_str(), e.role, e.term, e.ready));
-    let reported = here
-        .chain(elsewhere)
+    let local = status.instances.iter();
+    let local = local.map(|e| (e.name.as_str(), e.role, e.term, e.ready));
+    let remote = status.elsewhere.iter();
+    let remote = remote.map(|e| (e.name.as_str(), e.role, e.term, e.ready));
+    let reported = local
+        .chain(remote)
         .filter(|(_, role, ..)| *role == Some(InstanceRole::Primary))
         .filter_map(|(name, _, term, ready)| Some((name, term?, ready)))
         .filter(|(_, term, _)| *term >= recorded.term)
         .max_by_key(|(name, term, ready)| {
-            let kept = *name == recorded.name && *term == recorded.term;
+            let is_recorded = *name == recorded.name && *term == recorded.term;
             (
                 *term,
-                agreed(name, *term),
-                kept,
+                matches_configuration(name, *term),
+                is_recorded,
                 *ready == Some(true),
                 *name,
             )
@@ -72,26 +72,26 @@ mod tests {
     }
 
     fn leader(status: &Value) -> Option<(String, i64)> {
-        of(&store(status)).map(|l| (l.name.to_owned(), l.term))
+        current(&store(status)).map(|l| (l.name.to_owned(), l.term))
     }
 
     #[test]
-    fn the_highest_term_that_is_reported_wins_and_silence_changes_nothing() {
+    fn prefers_highest_reported_term_and_falls_back_to_recorded_primary() {
         assert_eq!(leader(&json!({})), None);
-        let silent = json!({ "primary": "s-1", "term": 4, "instances": [
+        let no_report = json!({ "primary": "s-1", "term": 4, "instances": [
             { "name": "s-1", "role": "Starting", "term": 4 }, { "name": "s-2", "role": "Standby", "term": 4 } ] });
-        assert_eq!(leader(&silent), Some(("s-1".into(), 4)));
-        let moved = json!({ "primary": "s-1", "term": 4, "instances": [
+        assert_eq!(leader(&no_report), Some(("s-1".into(), 4)));
+        let failed_over = json!({ "primary": "s-1", "term": 4, "instances": [
             // A dead instance's last report remains in the status.
             { "name": "s-1", "role": "Primary", "term": 4 }, { "name": "s-2", "role": "Primary", "term": 5 } ] });
-        assert_eq!(leader(&moved), Some(("s-2".into(), 5)));
-        let late = json!({ "primary": "s-2", "term": 5, "instances": [
+        assert_eq!(leader(&failed_over), Some(("s-2".into(), 5)));
+        let stale_report = json!({ "primary": "s-2", "term": 5, "instances": [
             { "name": "s-1", "role": "Primary", "term": 4 }, { "name": "s-2", "role": "Starting", "term": 5 } ] });
-        assert_eq!(leader(&late), Some(("s-2".into(), 5)));
+        assert_eq!(leader(&stale_report), Some(("s-2".into(), 5)));
     }
 
     #[test]
-    fn of_two_in_one_term_the_agreed_one_counts() {
+    fn configuration_breaks_tie_between_primaries_of_same_term() {
         let both = json!({ "primary": "s-1", "term": 4, "instances": [
             { "name": "s-1", "role": "Primary", "term": 5 }, { "name": "s-2", "role": "Primary", "term": 5 } ],
             "configuration": { "term": 5, "primary": "s-2/x" } });
@@ -100,12 +100,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_term_never_falls(
+        fn term_never_decreases(
             recorded in 1i64..6,
-            said in proptest::collection::vec((0usize..4, proptest::option::of(0i64..8)), 0..5),
+            reports in proptest::collection::vec((0usize..4, proptest::option::of(0i64..8)), 0..5),
         ) {
             let roles = ["Primary", "Standby", "Starting", "Failed"];
-            let instances: Vec<Value> = said
+            let instances: Vec<Value> = reports
                 .iter()
                 .enumerate()
                 .map(|(i, (role, term))| json!({ "name": format!("s-{i}"), "role": roles[*role], "term": term }))
@@ -115,8 +115,8 @@ mod tests {
             prop_assert!(term >= recorded);
             // The result is either an instance that reports itself as primary, or the recorded
             // primary.
-            let says = said.iter().enumerate().any(|(i, (role, t))| format!("s-{i}") == name && *role == 0 && *t == Some(term));
-            prop_assert!(says || (name == "s-9" && term == recorded));
+            let is_reported = reports.iter().enumerate().any(|(i, (role, t))| format!("s-{i}") == name && *role == 0 && *t == Some(term));
+            prop_assert!(is_reported || (name == "s-9" && term == recorded));
         }
     }
 }

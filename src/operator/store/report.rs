@@ -9,22 +9,22 @@ use kube::api::{Patch, PatchParams};
 use kube::{Api, Resource, ResourceExt};
 use serde_json::json;
 
-use super::assess::Draft;
+use super::assess::StatusDraft;
 use super::declared;
 use super::pool_capacity;
-use crate::common::context::{Context, bounded, words};
-use crate::common::events::readiness_changed;
+use crate::common::context::{Context, call_api, format_error};
+use crate::common::events::readiness_event;
 use domicile_api::privacy_data_store::{InstanceStatus, PrivacyDataStoreStatus};
 use domicile_api::{PrivacyDataStore, conditions, names};
 
 /// Builds the store controller's part of the status from `draft`.
 #[must_use]
-pub fn status(store: &PrivacyDataStore, draft: &Draft, now: Timestamp) -> PrivacyDataStoreStatus {
+pub fn build_status(store: &PrivacyDataStore, draft: &StatusDraft, now: Timestamp) -> PrivacyDataStoreStatus {
     let mut old = store.status.clone().unwrap_or_default();
     if store.spec.backup.is_none() {
         old.conditions.retain(|c| c.type_ != conditions::BACKED_UP);
     }
-    if !declared::concerns(store) {
+    if !declared::has_declarations(store) {
         old.conditions.retain(|c| c.type_ != conditions::DECLARED);
     }
     if store.spec.pooler.is_none() {
@@ -33,7 +33,7 @@ pub fn status(store: &PrivacyDataStore, draft: &Draft, now: Timestamp) -> Privac
     PrivacyDataStoreStatus {
         conditions: conditions::merge(
             &old.conditions,
-            &draft.verdicts,
+            &draft.conditions,
             store.metadata.generation,
             now,
         ),
@@ -42,7 +42,7 @@ pub fn status(store: &PrivacyDataStore, draft: &Draft, now: Timestamp) -> Privac
         term: draft.term,
         primary: draft.primary.clone(),
         volume_size: draft.volume_size.clone(),
-        kept_volumes: draft.kept_volumes.clone(),
+        kept_volumes: draft.retained_volumes.clone(),
         refused_image: draft.refused_image.clone(),
         system_identifier: draft.system_identifier.clone(),
         instances: draft.instances.clone(),
@@ -61,8 +61,8 @@ pub fn status(store: &PrivacyDataStore, draft: &Draft, now: Timestamp) -> Privac
 }
 
 /// Extracts the fields that the store controller owns, in a form that can be compared.
-fn operators_part(status: &PrivacyDataStoreStatus) -> PrivacyDataStoreStatus {
-    let place = |i: &InstanceStatus| InstanceStatus {
+fn owned_fields(status: &PrivacyDataStoreStatus) -> PrivacyDataStoreStatus {
+    let owned_instance_fields = |i: &InstanceStatus| InstanceStatus {
         name: i.name.clone(),
         region: i.region.clone(),
         zone: i.zone.clone(),
@@ -73,12 +73,12 @@ fn operators_part(status: &PrivacyDataStoreStatus) -> PrivacyDataStoreStatus {
         shared_secret: i.shared_secret.clone(),
         ..Default::default()
     };
-    let mut part = PrivacyDataStoreStatus {
+    let mut owned = PrivacyDataStoreStatus {
         instances: status
             .instances
             .iter()
             .filter(|i| i.region.is_some())
-            .map(place)
+            .map(owned_instance_fields)
             .collect(),
         elsewhere: Vec::new(),
         configuration: None,
@@ -90,21 +90,21 @@ fn operators_part(status: &PrivacyDataStoreStatus) -> PrivacyDataStoreStatus {
         ..status.clone()
     };
     // The API server keeps entries in insertion order, which is not significant.
-    part.instances.sort_by(|a, b| a.name.cmp(&b.name));
-    part
+    owned.instances.sort_by(|a, b| a.name.cmp(&b.name));
+    owned
 }
 
 /// Patches the store status if it has changed, and emits the resulting events. A store that was
 /// deleted or replaced in the meantime is not an error.
-pub async fn report(
+pub async fn update_status(
     ctx: &Context,
     store: &PrivacyDataStore,
-    draft: &Draft,
+    draft: &StatusDraft,
     now: Timestamp,
 ) -> anyhow::Result<()> {
-    let new = status(store, draft, now);
+    let new = build_status(store, draft, now);
     let old = store.status.clone().unwrap_or_default();
-    if operators_part(&old) == operators_part(&new) {
+    if owned_fields(&old) == owned_fields(&new) {
         return Ok(());
     }
     let namespace = store.namespace().unwrap_or_default();
@@ -116,12 +116,12 @@ pub async fn report(
         "metadata": { "uid": store.uid() }, "status": new,
     });
     let params = PatchParams::apply(names::OPERATOR_FIELD_MANAGER).force();
-    let written = bounded(
+    let result = call_api(
         "update the store status",
         api.patch_status(&store.name_any(), &params, &Patch::Apply(patch)),
     )
     .await;
-    match written {
+    match result {
         Ok(_) => {}
         Err(error) if matches!(error.downcast_ref::<kube::Error>(), Some(kube::Error::Api(s)) if s.is_not_found() || s.is_conflict()) =>
         {
@@ -130,18 +130,18 @@ pub async fn report(
         Err(error) => return Err(error),
     }
     let events = [
-        readiness_changed(&old.conditions, &new.conditions),
+        readiness_event(&old.conditions, &new.conditions),
         pool_capacity::warning(&old.conditions, &new.conditions),
     ];
     for event in events.into_iter().flatten() {
         // A failure to record an event must not fail the reconciliation.
-        let written = bounded(
+        let result = call_api(
             "create the event",
             ctx.recorder.publish(&event, &store.object_ref(&())),
         )
         .await;
-        if let Err(error) = written {
-            tracing::warn!(store = %store.name_any(), %namespace, error = words(&error), "failed to record a Kubernetes event");
+        if let Err(error) = result {
+            tracing::warn!(store = %store.name_any(), %namespace, error = format_error(&error), "failed to record a Kubernetes event");
         }
     }
     Ok(())

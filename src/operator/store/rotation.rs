@@ -18,30 +18,30 @@ use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 
 use super::instances::Instance;
-use super::lifecycle::{entry, finished};
-use super::observe::Observed;
+use super::lifecycle::{instance_status, is_pod_finished};
+use super::observe::ObservedState;
 use super::step::Step;
-use crate::common::certificates::{Authorities, KnownAuthority};
+use crate::common::certificates::{CaSet, CaInfo};
 use domicile_api::conditions::{self, ConditionDraft, event_reasons, reasons};
 use domicile_api::privacy_data_store::InstanceStatus;
 use domicile_api::{PrivacyDataStore, labels, names};
 
 /// How long before its expiry a CA is rotated. This leaves enough time for all waits of a rotation.
-const ROTATE_BEFORE: SignedDuration = SignedDuration::from_hours(24 * 180);
+const ROTATE_BEFORE_EXPIRY: SignedDuration = SignedDuration::from_hours(24 * 180);
 /// The default time that clients have to load the new CA bundle. The kubelet takes up to two
 /// minutes to update a mounted Secret, and libpq and JDBC drivers read the file for every
 /// connection.
-pub const CLIENTS_HAVE: SignedDuration = SignedDuration::from_mins(10);
+pub const DEFAULT_CLIENT_GRACE_PERIOD: SignedDuration = SignedDuration::from_mins(10);
 /// The longest grace period that a user may request.
-const CLIENTS_HAVE_MAX: SignedDuration = SignedDuration::from_hours(24 * 30);
+const MAX_CLIENT_GRACE_PERIOD: SignedDuration = SignedDuration::from_hours(24 * 30);
 
 /// The progress of a CA rotation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Stage<'a> {
+enum RotationStage<'a> {
     /// No rotation is in progress.
-    Settled,
+    Idle,
     /// The new CA is in the bundle. The listed instances do not trust it yet.
-    Announced(&'a KnownAuthority, BTreeSet<String>),
+    Announced(&'a CaInfo, BTreeSet<String>),
     /// The new CA is active. The listed instances still use a certificate from another CA.
     Signing(BTreeSet<String>),
     /// The old CA has been removed from the bundle. The listed instances still trust it.
@@ -50,36 +50,36 @@ enum Stage<'a> {
 
 /// Returns whether every running instance trusts the active CA.
 #[must_use]
-pub fn trusted(observed: &Observed, authorities: &Authorities) -> bool {
-    running(observed, |e| e.trusts.contains(&authorities.active.id)).is_empty()
+pub fn is_active_ca_trusted(observed: &ObservedState, cas: &CaSet) -> bool {
+    lagging_instances(observed, |e| e.trusts.contains(&cas.active.id)).is_empty()
 }
 
 /// Returns whether every instance that has reported its trusted CAs trusts `ca_id`. Needs only the
 /// store status, so the store's clients can use it.
 #[must_use]
-pub fn trusted_by_all(store: &PrivacyDataStore, authority: &str) -> bool {
-    let mut said = store.status.iter().flat_map(|s| &s.instances);
-    said.all(|e| e.trusts.is_empty() || e.trusts.iter().any(|id| id == authority))
+pub fn is_trusted_by_all(store: &PrivacyDataStore, ca_id: &str) -> bool {
+    let mut statuses = store.status.iter().flat_map(|s| &s.instances);
+    statuses.all(|e| e.trusts.is_empty() || e.trusts.iter().any(|id| id == ca_id))
 }
 
 /// Plans the next step of the rotation. Returns the remaining client grace period if the rotation
 /// waits for nothing else.
-pub fn rotate(
-    observed: &Observed,
+pub fn plan_rotation(
+    observed: &ObservedState,
     instances: &[Instance<'_>],
     now: Timestamp,
     steps: &mut Vec<Step>,
 ) -> Option<Duration> {
-    let authorities = observed.authorities.as_ref()?;
-    let active = &authorities.active.id;
-    let stage = stage(observed, authorities, instances);
+    let cas = observed.cas.as_ref()?;
+    let active = &cas.active.id;
+    let stage = current_stage(observed, cas, instances);
     let request = observed.store.annotations().get(labels::ROTATE_AUTHORITY);
-    if observed.shared.is_some() {
+    if observed.shared_secret.is_some() {
         // The CA is shared between Kubernetes clusters, so no single operator may replace it.
         if let Some(value) = request {
-            let why = "CA rotation is not supported yet for a store that shares its CA between Kubernetes clusters \
+            let message = "CA rotation is not supported yet for a store that shares its CA between Kubernetes clusters \
                  (spec.sharedSecretRef)";
-            steps.push(tell(event_reasons::ROTATION_REFUSED, true, why.to_owned()));
+            steps.push(event_step(event_reasons::ROTATION_REFUSED, true, message.to_owned()));
             steps.push(Step::RemoveAnnotation {
                 name: labels::ROTATE_AUTHORITY,
                 value: value.clone(),
@@ -87,13 +87,13 @@ pub fn rotate(
         }
         return None;
     }
-    let asked = request.map(|value| clients_have(value));
-    if let (Some(value), Some(asked)) = (request, &asked) {
-        if let Err(why) = asked {
-            steps.push(tell(event_reasons::ROTATION_REFUSED, true, why.clone()));
+    let requested = request.map(|value| parse_grace_period(value));
+    if let (Some(value), Some(requested)) = (request, &requested) {
+        if let Err(message) = requested {
+            steps.push(event_step(event_reasons::ROTATION_REFUSED, true, message.clone()));
         }
         // Remove the annotation once the rotation has started or the request is rejected.
-        if asked.is_err() || matches!(stage, Stage::Announced(..) | Stage::Signing(_)) {
+        if requested.is_err() || matches!(stage, RotationStage::Announced(..) | RotationStage::Signing(_)) {
             steps.push(Step::RemoveAnnotation {
                 name: labels::ROTATE_AUTHORITY,
                 value: value.clone(),
@@ -101,15 +101,15 @@ pub fn rotate(
         }
     }
     match stage {
-        Stage::Settled => {
-            let ends = now
-                .saturating_add(ROTATE_BEFORE)
-                .is_ok_and(|soon| soon >= authorities.active.not_after);
-            let due = ends.then_some(CLIENTS_HAVE);
-            let time = asked.and_then(Result::ok).or(due)?;
-            let switch_after = now.saturating_add(time).ok()?;
-            steps.push(Step::AnnounceAuthority { switch_after });
-            steps.push(tell(
+        RotationStage::Idle => {
+            let expires_soon = now
+                .saturating_add(ROTATE_BEFORE_EXPIRY)
+                .is_ok_and(|soon| soon >= cas.active.not_after);
+            let automatic = expires_soon.then_some(DEFAULT_CLIENT_GRACE_PERIOD);
+            let grace_period = requested.and_then(Result::ok).or(automatic)?;
+            let switch_after = now.saturating_add(grace_period).ok()?;
+            steps.push(Step::AddNextCa { switch_after });
+            steps.push(event_step(
                 event_reasons::AUTHORITY_ANNOUNCED,
                 false,
                 format!(
@@ -119,185 +119,185 @@ pub fn rotate(
             ));
             None
         }
-        Stage::Announced(next, waits) if waits.is_empty() => {
-            let left = authorities
+        RotationStage::Announced(next, pending) if pending.is_empty() => {
+            let remaining = cas
                 .switch_after
                 .map(|at| now.duration_until(at))
                 // A wait longer than the maximum means that the clock was set back.
-                .filter(|left| *left <= CLIENTS_HAVE_MAX)
+                .filter(|remaining| *remaining <= MAX_CLIENT_GRACE_PERIOD)
                 .unwrap_or_default();
-            if let Some(left) = Duration::try_from(left).ok().filter(|d| !d.is_zero()) {
-                return Some(left);
+            if let Some(remaining) = Duration::try_from(remaining).ok().filter(|d| !d.is_zero()) {
+                return Some(remaining);
             }
             let next = next.id.clone();
             let note = format!(
                 "CA {} is now active; the previous CA {} remains trusted until every instance uses a new certificate",
-                short(&next),
-                short(active)
+                short_id(&next),
+                short_id(active)
             );
-            steps.push(Step::SwitchAuthority { next });
-            steps.push(tell(event_reasons::AUTHORITY_SWITCHED, false, note));
+            steps.push(Step::ActivateNextCa { next });
+            steps.push(event_step(event_reasons::AUTHORITY_SWITCHED, false, note));
             None
         }
-        Stage::Signing(waits) if waits.is_empty() => {
-            let old: Vec<&str> = authorities.old.iter().map(|o| short(o)).collect();
+        RotationStage::Signing(pending) if pending.is_empty() => {
+            let old: Vec<&str> = cas.old.iter().map(|o| short_id(o)).collect();
             let note = format!(
                 "removed the previous CA {} from the CA bundle, and clients should no longer trust it; CA {} is active",
                 old.join(", "),
-                short(active)
+                short_id(active)
             );
-            steps.push(Step::RetireAuthorities {
+            steps.push(Step::RetireOldCas {
                 active: active.clone(),
             });
-            steps.push(tell(event_reasons::AUTHORITY_RETIRED, false, note));
+            steps.push(event_step(event_reasons::AUTHORITY_RETIRED, false, note));
             None
         }
-        Stage::Announced(..) | Stage::Signing(_) | Stage::Retiring(_) => None,
+        RotationStage::Announced(..) | RotationStage::Signing(_) | RotationStage::Retiring(_) => None,
     }
 }
 
 /// Returns the `Certified` condition.
 #[must_use]
-pub fn verdict(observed: &Observed, instances: &[Instance<'_>], now: Timestamp) -> ConditionDraft {
+pub fn certified_condition(observed: &ObservedState, instances: &[Instance<'_>], now: Timestamp) -> ConditionDraft {
     let kind = conditions::CERTIFIED;
-    let Some(authorities) = &observed.authorities else {
-        let words = "the CA of the store is being created";
-        return ConditionDraft::unknown(kind, reasons::STARTING, words);
+    let Some(cas) = &observed.cas else {
+        let message = "the CA of the store is being created";
+        return ConditionDraft::unknown(kind, reasons::STARTING, message);
     };
-    let ending: Vec<String> = instances
+    let expiring: Vec<String> = instances
         .iter()
         .filter_map(|i| {
             let facts = observed.certificates.get(&i.name)?;
             let day = facts.not_after.strftime("%Y-%m-%d");
             facts
-                .ending(now)
+                .is_about_to_expire(now)
                 .then(|| format!("the certificate of {} expires on {day}", i.name))
         })
         .collect();
-    if !ending.is_empty() {
-        let words = format!(
+    if !expiring.is_empty() {
+        let message = format!(
             "certificate renewal has been failing for weeks: {}; check the operator's logs for errors about the store's Secrets",
-            ending.join(", ")
+            expiring.join(", ")
         );
-        return ConditionDraft::new(kind, false, reasons::ENDS_SOON, words);
+        return ConditionDraft::new(kind, false, reasons::ENDS_SOON, message);
     }
-    let active = short(&authorities.active.id);
-    match stage(observed, authorities, instances) {
-        Stage::Settled => {
-            let day = authorities.active.not_after.strftime("%Y-%m-%d");
-            let words = format!("CA {active} is active and expires on {day}");
-            ConditionDraft::new(kind, true, reasons::AS_SPECIFIED, words)
+    let active = short_id(&cas.active.id);
+    match current_stage(observed, cas, instances) {
+        RotationStage::Idle => {
+            let day = cas.active.not_after.strftime("%Y-%m-%d");
+            let message = format!("CA {active} is active and expires on {day}");
+            ConditionDraft::new(kind, true, reasons::AS_SPECIFIED, message)
         }
-        Stage::Announced(next, waits) => {
-            let next = short(&next.id);
-            let words = if waits.is_empty() {
-                let at = authorities.switch_after.unwrap_or(now);
+        RotationStage::Announced(next, pending) => {
+            let next = short_id(&next.id);
+            let message = if pending.is_empty() {
+                let switch_time = cas.switch_after.unwrap_or(now);
                 format!(
-                    "CA rotation in progress: CA {next} becomes active at {at:.0}; clients must load the new CA bundle before then"
+                    "CA rotation in progress: CA {next} becomes active at {switch_time:.0}; clients must load the new CA bundle before then"
                 )
             } else {
                 format!(
                     "CA rotation in progress: CA {next} replaces CA {active} once all instances trust it; waiting for {}",
-                    listed(&waits)
+                    join_names(&pending)
                 )
             };
-            ConditionDraft::new(kind, true, reasons::ROTATING, words)
+            ConditionDraft::new(kind, true, reasons::ROTATING, message)
         }
-        Stage::Retiring(waits) => {
-            let words = format!(
+        RotationStage::Retiring(pending) => {
+            let message = format!(
                 "CA rotation in progress: CA {active} is active; waiting for {} to stop trusting the previous CA",
-                listed(&waits)
+                join_names(&pending)
             );
-            ConditionDraft::new(kind, true, reasons::ROTATING, words)
+            ConditionDraft::new(kind, true, reasons::ROTATING, message)
         }
-        Stage::Signing(waits) => {
-            let words = format!(
+        RotationStage::Signing(pending) => {
+            let message = format!(
                 "CA rotation in progress: CA {active} is active, and the previous CA remains trusted until all instances use new \
                  certificates; waiting for {}",
-                listed(&waits)
+                join_names(&pending)
             );
-            ConditionDraft::new(kind, true, reasons::ROTATING, words)
+            ConditionDraft::new(kind, true, reasons::ROTATING, message)
         }
     }
 }
 
-fn stage<'a>(
-    observed: &Observed,
-    authorities: &'a Authorities,
+fn current_stage<'a>(
+    observed: &ObservedState,
+    cas: &'a CaSet,
     instances: &[Instance<'_>],
-) -> Stage<'a> {
-    let mut waits = BTreeSet::new();
+) -> RotationStage<'a> {
+    let mut pending = BTreeSet::new();
     // Only running pods must report. A pod that is created later reads the current Secret, so
     // checking the Secret is enough.
-    let mut secrets = |good: &dyn Fn(&crate::common::certificates::CertificateFacts) -> bool| {
+    let mut check_secrets = |is_current: &dyn Fn(&crate::common::certificates::CertificateInfo) -> bool| {
         for i in instances {
-            if !observed.certificates.get(&i.name).is_some_and(good) {
-                waits.insert(i.name.clone());
+            if !observed.certificates.get(&i.name).is_some_and(is_current) {
+                pending.insert(i.name.clone());
             }
         }
     };
-    if let Some(next) = &authorities.next {
-        secrets(&|f| f.bundle == authorities.bundle);
-        waits.extend(running(observed, |e| e.trusts.contains(&next.id)));
-        return Stage::Announced(next, waits);
+    if let Some(next) = &cas.next {
+        check_secrets(&|f| f.bundle_fingerprint == cas.bundle_fingerprint);
+        pending.extend(lagging_instances(observed, |e| e.trusts.contains(&next.id)));
+        return RotationStage::Announced(next, pending);
     }
-    let active = Some(authorities.active.id.as_str());
-    if authorities.old.is_empty() {
-        let alone = |e: &InstanceStatus| e.trusts.iter().all(|id| Some(id.as_str()) == active);
-        let mut late = running(observed, alone);
+    let active = Some(cas.active.id.as_str());
+    if cas.old.is_empty() {
+        let trusts_only_active = |e: &InstanceStatus| e.trusts.iter().all(|id| Some(id.as_str()) == active);
+        let mut lagging = lagging_instances(observed, trusts_only_active);
         // An instance without a status entry does not block the rotation.
-        late.retain(|name| entry(observed, name).is_some());
-        return if late.is_empty() {
-            Stage::Settled
+        lagging.retain(|name| instance_status(observed, name).is_some());
+        return if lagging.is_empty() {
+            RotationStage::Idle
         } else {
-            Stage::Retiring(late)
+            RotationStage::Retiring(lagging)
         };
     }
-    secrets(&|f| f.signer.as_deref() == active);
-    waits.extend(running(observed, |e| e.signed_by.as_deref() == active));
-    Stage::Signing(waits)
+    check_secrets(&|f| f.signer.as_deref() == active);
+    pending.extend(lagging_instances(observed, |e| e.signed_by.as_deref() == active));
+    RotationStage::Signing(pending)
 }
 
 /// Returns the running instances whose status entry is missing or does not satisfy `is_current`.
-fn running(observed: &Observed, so: impl Fn(&InstanceStatus) -> bool) -> BTreeSet<String> {
+fn lagging_instances(observed: &ObservedState, is_current: impl Fn(&InstanceStatus) -> bool) -> BTreeSet<String> {
     observed
         .pods
         .iter()
         // A pod that is not scheduled yet reads its Secret when it starts.
-        .filter(|p| !finished(p) && p.spec.as_ref().is_some_and(|s| s.node_name.is_some()))
+        .filter(|p| !is_pod_finished(p) && p.spec.as_ref().is_some_and(|s| s.node_name.is_some()))
         .map(ResourceExt::name_any)
         .filter(|name| names::slot(&observed.store.name_any(), name).is_some())
-        .filter(|name| !entry(observed, name).is_some_and(&so))
+        .filter(|name| !instance_status(observed, name).is_some_and(&is_current))
         .collect()
 }
 
 /// Parses the client grace period from the value of the rotation annotation. Returns a user-facing
 /// message if it is not a duration or is out of range.
-pub fn clients_have(value: &str) -> Result<SignedDuration, String> {
-    let refuse = |why: &str| {
+pub fn parse_grace_period(value: &str) -> Result<SignedDuration, String> {
+    let invalid = |reason: &str| {
         Err(format!(
-            "invalid value {value:?} for the annotation {}: {why}. Specify how long clients have to load the new CA bundle, for \
+            "invalid value {value:?} for the annotation {}: {reason}. Specify how long clients have to load the new CA bundle, for \
              example \"10m\"",
             labels::ROTATE_AUTHORITY
         ))
     };
     match value.trim().parse::<SignedDuration>() {
-        Ok(time) if time.is_negative() => refuse("the duration must not be negative"),
-        Ok(time) if time > CLIENTS_HAVE_MAX => {
-            refuse("the duration must not exceed 30 days (720h)")
+        Ok(grace_period) if grace_period.is_negative() => invalid("the duration must not be negative"),
+        Ok(grace_period) if grace_period > MAX_CLIENT_GRACE_PERIOD => {
+            invalid("the duration must not exceed 30 days (720h)")
         }
-        Ok(time) => Ok(time),
-        Err(_) => refuse("the value is not a duration"),
+        Ok(grace_period) => Ok(grace_period),
+        Err(_) => invalid("the value is not a duration"),
     }
 }
 
-fn listed(names: &BTreeSet<String>) -> String {
+fn join_names(names: &BTreeSet<String>) -> String {
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     names.join(", ")
 }
 
-fn tell(reason: &'static str, warning: bool, note: String) -> Step {
-    Step::Tell {
+fn event_step(reason: &'static str, warning: bool, note: String) -> Step {
+    Step::EmitEvent {
         reason,
         warning,
         note,
@@ -305,6 +305,6 @@ fn tell(reason: &'static str, warning: bool, note: String) -> Step {
 }
 
 /// Abbreviates a CA identifier for display.
-fn short(id: &str) -> &str {
+fn short_id(id: &str) -> &str {
     id.get(..12).unwrap_or(id)
 }

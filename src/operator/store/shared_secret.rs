@@ -11,29 +11,29 @@ use rand::RngCore as _;
 use ring::hmac;
 
 use super::app_secret;
-use crate::common::certificates::{self, Pair, keys};
+use crate::common::certificates::{self, CertKeyPair, keys};
 
 /// The key of the seed from which passwords are derived unless they are set explicitly.
-pub const SEED: &str = "seed";
+pub const SEED_KEY: &str = "seed";
 /// The optional key of the application's password.
-pub const PASSWORD: &str = "password";
+pub const APP_PASSWORD_KEY: &str = "password";
 /// The minimum length of the seed, in bytes.
-const SHORTEST: usize = 32;
+const MIN_SEED_LEN: usize = 32;
 
 /// The prefix of the keys that hold the passwords of declared roles.
-const ROLE: &str = "role.";
+const ROLE_KEY_PREFIX: &str = "role.";
 
 /// Returns the optional key of a declared role's password.
 #[must_use]
-pub fn key_of(role: &str) -> String {
-    format!("{ROLE}{role}")
+pub fn role_password_key(role: &str) -> String {
+    format!("{ROLE_KEY_PREFIX}{role}")
 }
 
 /// Non-sensitive information about the shared Secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SharedFacts {
+pub struct SharedSecretInfo {
     /// The identifier of the CA.
-    pub authority: String,
+    pub ca_id: String,
     /// A keyed hash for comparing the Secret between clusters. It reveals nothing without the
     /// Secret's contents.
     pub fingerprint: String,
@@ -41,26 +41,26 @@ pub struct SharedFacts {
 
 /// Validates the shared Secret and returns its non-sensitive information. An error message never
 /// contains the Secret's contents.
-pub fn facts(name: &str, secret: Option<&Secret>) -> Result<SharedFacts, String> {
+pub fn inspect(name: &str, secret: Option<&Secret>) -> Result<SharedSecretInfo, String> {
     let remedy = "generate it with `kubectl domicile shared-secret STORE`, and apply the same Secret in every cluster";
     let Some(secret) = secret else {
         return Err(format!(
             "Secret {name}, named in spec.sharedSecretRef, does not exist: {remedy}"
         ));
     };
-    let unusable =
-        |what: &str| format!("Secret {name}, named in spec.sharedSecretRef, {what}: {remedy}");
-    let authorities = certificates::authorities(secret);
-    let authorities = authorities.ok_or_else(|| {
-        unusable("has no valid CA certificate and matching private key in ca.crt and ca.key")
+    let error_message =
+        |problem: &str| format!("Secret {name}, named in spec.sharedSecretRef, {problem}: {remedy}");
+    let cas = certificates::parse_ca_set(secret);
+    let cas = cas.ok_or_else(|| {
+        error_message("has no valid CA certificate and matching private key in ca.crt and ca.key")
     })?;
     if seed(secret).is_none() {
-        return Err(unusable(
+        return Err(error_message(
             "has no value of at least 32 characters under the key \"seed\"",
         ));
     }
-    Ok(SharedFacts {
-        authority: authorities.active.id,
+    Ok(SharedSecretInfo {
+        ca_id: cas.active.id,
         fingerprint: fingerprint(secret),
     })
 }
@@ -70,24 +70,24 @@ pub fn facts(name: &str, secret: Option<&Secret>) -> Result<SharedFacts, String>
 fn fingerprint(secret: &Secret) -> String {
     let data = secret.data.iter().flatten();
     let key = |name: &str| data.clone().find(|(key, _)| *key == name);
-    let secrets = [key(SEED), key(keys::ACTIVE.1)].into_iter().flatten();
-    let secrets: Vec<u8> = secrets.flat_map(|(_, value)| value.0.clone()).collect();
-    let mut all = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, &secrets));
+    let key_material = [key(SEED_KEY), key(keys::ACTIVE.1)].into_iter().flatten();
+    let key_material: Vec<u8> = key_material.flat_map(|(_, value)| value.0.clone()).collect();
+    let mut mac = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, &key_material));
     let passwords =
-        data.filter(|(key, _)| *key == SEED || *key == PASSWORD || key.starts_with(ROLE));
+        data.filter(|(key, _)| *key == SEED_KEY || *key == APP_PASSWORD_KEY || key.starts_with(ROLE_KEY_PREFIX));
     for (key, value) in passwords {
         let value = match key.as_str() {
-            SEED => value.0.as_slice(),
+            SEED_KEY => value.0.as_slice(),
             // A trailing newline added by an editor does not change a password.
             _ => value.0.trim_ascii_end(),
         };
         for part in [key.as_bytes(), value] {
-            all.update(&(part.len() as u64).to_be_bytes());
-            all.update(part);
+            mac.update(&(part.len() as u64).to_be_bytes());
+            mac.update(part);
         }
     }
-    let sum = all.sign();
-    base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(sum)
+    let tag = mac.sign();
+    base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(tag)
 }
 
 /// Generates a random 256-bit seed for a new shared Secret.
@@ -99,27 +99,27 @@ pub fn new_seed() -> String {
 }
 
 fn seed(secret: &Secret) -> Option<&[u8]> {
-    let seed = secret.data.as_ref()?.get(SEED)?;
-    Some(seed.0.as_slice()).filter(|seed| seed.len() >= SHORTEST)
+    let seed = secret.data.as_ref()?.get(SEED_KEY)?;
+    Some(seed.0.as_slice()).filter(|seed| seed.len() >= MIN_SEED_LEN)
 }
 
 /// Returns the certificate and private key of the shared CA.
-pub fn authority(secret: &Secret) -> anyhow::Result<Pair> {
-    certificates::pair(secret, keys::ACTIVE)
+pub fn ca_key_pair(secret: &Secret) -> anyhow::Result<CertKeyPair> {
+    certificates::read_cert_key_pair(secret, keys::ACTIVE)
 }
 
 /// Returns the password stored under `key`, or derives one from the seed. One derived password
 /// reveals nothing about another. Errors are user-facing messages.
 pub fn password(secret: &Secret, key: &str) -> Result<String, String> {
-    if let Some(given) = app_secret::password(secret, key)? {
-        return Ok(given);
+    if let Some(explicit) = app_secret::read_password(secret, key)? {
+        return Ok(explicit);
     }
     let name = secret.name_any();
     let seed = seed(secret).ok_or_else(|| {
         format!("Secret {name} has no value of at least 32 characters under the key \"seed\"")
     })?;
-    let made = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, seed), key.as_bytes());
-    let text = base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(made.as_ref());
+    let derived = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, seed), key.as_bytes());
+    let text = base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(derived.as_ref());
     Ok(text)
 }
 
@@ -138,50 +138,50 @@ mod tests {
     }
 
     #[test]
-    fn passwords_are_the_same_everywhere_and_say_nothing_of_each_other() {
+    fn derives_deterministic_and_distinct_passwords() {
         let seed = "0123456789abcdef0123456789abcdef";
-        let one = secret(&[(SEED, seed)]);
+        let seeded = secret(&[(SEED_KEY, seed)]);
         let (app, role) = (
-            password(&one, PASSWORD).unwrap(),
-            password(&one, &key_of("billing")).unwrap(),
+            password(&seeded, APP_PASSWORD_KEY).unwrap(),
+            password(&seeded, &role_password_key("billing")).unwrap(),
         );
-        assert_eq!(app, password(&secret(&[(SEED, seed)]), PASSWORD).unwrap());
+        assert_eq!(app, password(&secret(&[(SEED_KEY, seed)]), APP_PASSWORD_KEY).unwrap());
         assert!(app != role && app.len() == 43);
         assert_eq!(
-            password(&secret(&[(SEED, seed), (PASSWORD, "own\n")]), PASSWORD).unwrap(),
+            password(&secret(&[(SEED_KEY, seed), (APP_PASSWORD_KEY, "own\n")]), APP_PASSWORD_KEY).unwrap(),
             "own"
         );
-        assert!(password(&secret(&[(SEED, "short")]), PASSWORD).is_err());
+        assert!(password(&secret(&[(SEED_KEY, "short")]), APP_PASSWORD_KEY).is_err());
     }
 
     #[test]
-    fn what_cannot_be_used_is_said() {
-        let said = facts("shared", None).unwrap_err();
-        assert!(said.contains("Secret shared") && said.contains("kubectl domicile shared-secret"));
-        let authority = certificates::new_authority("s", "n", jiff::Timestamp::now()).unwrap();
-        let whole = [
-            ("ca.crt", authority.certificate.as_str()),
-            ("ca.key", authority.key.as_str()),
+    fn validates_secret_and_fingerprints_passwords() {
+        let message = inspect("shared", None).unwrap_err();
+        assert!(message.contains("Secret shared") && message.contains("kubectl domicile shared-secret"));
+        let ca = certificates::generate_ca("s", "n", jiff::Timestamp::now()).unwrap();
+        let ca_entries = [
+            ("ca.crt", ca.certificate.as_str()),
+            ("ca.key", ca.key.as_str()),
         ];
         assert!(
-            facts("shared", Some(&secret(&whole)))
+            inspect("shared", Some(&secret(&ca_entries)))
                 .unwrap_err()
                 .contains("under the key \"seed\"")
         );
-        let seed = [
-            whole[0],
-            whole[1],
-            (SEED, "0123456789abcdef0123456789abcdef"),
+        let valid_entries = [
+            ca_entries[0],
+            ca_entries[1],
+            (SEED_KEY, "0123456789abcdef0123456789abcdef"),
         ];
-        let fingerprint = |more: &[(&str, &str)]| {
-            let all = [&seed[..], more].concat();
-            facts("shared", Some(&secret(&all))).unwrap().fingerprint
+        let fingerprint = |extra: &[(&str, &str)]| {
+            let entries = [&valid_entries[..], extra].concat();
+            inspect("shared", Some(&secret(&entries))).unwrap().fingerprint
         };
-        let one = fingerprint(&[(PASSWORD, "own")]);
-        assert_eq!(one, fingerprint(&[(PASSWORD, "own\n"), ("note", "x")]));
-        assert_ne!(one, fingerprint(&[(PASSWORD, "other")]));
+        let baseline = fingerprint(&[(APP_PASSWORD_KEY, "own")]);
+        assert_eq!(baseline, fingerprint(&[(APP_PASSWORD_KEY, "own\n"), ("note", "x")]));
+        assert_ne!(baseline, fingerprint(&[(APP_PASSWORD_KEY, "other")]));
         assert!(
-            facts("shared", Some(&secret(&[whole[0], seed[2]])))
+            inspect("shared", Some(&secret(&[ca_entries[0], valid_entries[2]])))
                 .unwrap_err()
                 .contains("no valid CA certificate")
         );

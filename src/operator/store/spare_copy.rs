@@ -11,101 +11,101 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
-use super::build::needs_all;
-use super::first_primary::initialised;
+use super::build::commits_need_all_instances;
+use super::first_primary::is_initialized;
 use super::instances::Instance;
-use super::lifecycle::entry;
-use super::observe::Observed;
+use super::lifecycle::instance_status;
+use super::observe::ObservedState;
 use super::step::Step;
-use super::storage::{amount, largest};
+use super::storage::{parse_quantity, largest_size};
 use super::validate::validate;
-use crate::common::pods::pod_ready;
+use crate::common::pods::is_pod_ready;
 use domicile_api::labels;
 use domicile_rules::residency::{NodeFacts, locate};
 
 /// The largest volume for which a temporary standby is created automatically.
-const MOST: &str = "100Gi";
+const MAX_VOLUME_SIZE: &str = "100Gi";
 
 /// Returns the observed state with one more instance in the spec, if a node drain calls for a
 /// temporary standby.
 #[must_use]
-pub fn with_spare(observed: &Observed) -> Option<Observed> {
-    let region = region_short_of_one(observed)?;
+pub fn with_temporary_standby(observed: &ObservedState) -> Option<ObservedState> {
+    let region = region_needing_standby(observed)?;
     let mut store = (*observed.store).clone();
     let mut placement = store.spec.placement_mut().iter_mut();
     placement.find(|p| p.region == region)?.instances += 1;
-    let more = Observed {
+    let extended = ObservedState {
         store: Arc::new(store),
-        makes_spare: true,
+        adding_temporary_standby: true,
         ..observed.clone()
     };
     // The requirements for new volumes must not stall a store that needs no new volume otherwise.
-    let lawful = validate(&more).is_ok_and(|lawful| lawful.problems.is_empty());
-    lawful.then_some(more)
+    let validated = validate(&extended).is_ok_and(|validated| validated.problems.is_empty());
+    validated.then_some(extended)
 }
 
 /// Returns the region of a ready instance on a cordoned node, if another node there can host a
 /// temporary standby or one already exists.
-fn region_short_of_one(observed: &Observed) -> Option<String> {
+fn region_needing_standby(observed: &ObservedState) -> Option<String> {
     let store = &observed.store;
-    let small = || largest(observed).is_some_and(|held| amount(held) <= amount(MOST));
-    let stays = store.metadata.deletion_timestamp.is_none();
-    if observed.emptied.is_empty()
-        || !stays
-        || !needs_all(store)
-        || !initialised(observed)
-        || !small()
+    let is_small_enough = || largest_size(observed).is_some_and(|size| parse_quantity(size) <= parse_quantity(MAX_VOLUME_SIZE));
+    let not_deleted = store.metadata.deletion_timestamp.is_none();
+    if observed.cordoned_nodes.is_empty()
+        || !not_deleted
+        || !commits_need_all_instances(store)
+        || !is_initialized(observed)
+        || !is_small_enough()
     {
         return None;
     }
-    let emptied = |pod: &&Pod| {
+    let is_on_cordoned_node = |pod: &&Pod| {
         let node = pod.spec.as_ref().and_then(|s| s.node_name.as_ref());
-        pod_ready(Some(pod)) && node.is_some_and(|node| observed.emptied.contains(node))
+        is_pod_ready(Some(pod)) && node.is_some_and(|node| observed.cordoned_nodes.contains(node))
     };
-    let name = observed.pods.iter().find(emptied)?.name_any();
-    let claim = observed.claims.iter().find(|c| c.name_any() == name)?;
-    let region = claim.labels().get(labels::REGION)?;
-    let taken = |node: &NodeFacts| {
-        let mut there = observed
+    let name = observed.pods.iter().find(is_on_cordoned_node)?.name_any();
+    let pvc = observed.pvcs.iter().find(|c| c.name_any() == name)?;
+    let region = pvc.labels().get(labels::REGION)?;
+    let is_occupied = |node: &NodeFacts| {
+        let mut pod_nodes = observed
             .pods
             .iter()
             .filter_map(|p| p.spec.as_ref()?.node_name.as_deref());
-        there.any(|name| name == node.name)
+        pod_nodes.any(|name| name == node.name)
     };
     let regions = || observed.regions.iter().map(AsRef::as_ref);
-    let free = |node: &NodeFacts| {
-        node.usable && !taken(node) && locate(node, regions()).region() == Some(region)
+    let is_candidate = |node: &NodeFacts| {
+        node.usable && !is_occupied(node) && locate(node, regions()).region() == Some(region)
     };
-    let asked_for = usize::try_from(store.spec.instances()).unwrap_or(usize::MAX);
-    let made = observed.pods.len() > asked_for;
-    (made || observed.nodes.iter().any(free)).then(|| region.clone())
+    let desired = usize::try_from(store.spec.instances()).unwrap_or(usize::MAX);
+    let standby_exists = observed.pods.len() > desired;
+    (standby_exists || observed.nodes.iter().any(is_candidate)).then(|| region.clone())
 }
 
 /// Returns whether a removed instance's PVC is surplus because of a temporary standby, so that it
 /// is deleted even under the `Retain` policy.
-pub(super) fn leaves_nothing(observed: &Observed, name: &str) -> bool {
-    let marked = |name: Option<&str>| {
-        let mut claims = observed.claims.iter();
-        claims.any(|c| {
+pub(super) fn is_pvc_disposable(observed: &ObservedState, name: &str) -> bool {
+    let is_temporary = |name: Option<&str>| {
+        let mut pvcs = observed.pvcs.iter();
+        pvcs.any(|c| {
             c.annotations().contains_key(labels::SPARE)
                 && name.is_none_or(|name| c.name_any() == name)
         })
     };
     // Either the temporary standby itself or, if that has become the primary, the instance that is
     // removed in its place. PVCs retained earlier have no status entry and are kept.
-    marked(Some(name)) || (marked(None) && entry(observed, name).is_some())
+    is_temporary(Some(name)) || (is_temporary(None) && instance_status(observed, name).is_some())
 }
 
 /// Plans the removal of the temporary annotation from a PVC whose instance has become a regular
 /// one.
-pub(super) fn keep(observed: &Observed, instances: &[Instance<'_>], steps: &mut Vec<Step>) {
-    let stays = |name: &str| instances.iter().any(|i| i.name == name);
-    if observed.makes_spare || !observed.pods.iter().all(|p| stays(&p.name_any())) {
+pub(super) fn make_pvcs_permanent(observed: &ObservedState, instances: &[Instance<'_>], steps: &mut Vec<Step>) {
+    let is_placed = |name: &str| instances.iter().any(|i| i.name == name);
+    if observed.adding_temporary_standby || !observed.pods.iter().all(|p| is_placed(&p.name_any())) {
         return;
     }
-    let claims = instances.iter().filter_map(|i| i.claim);
-    let spare = claims.filter(|c| c.annotations().contains_key(labels::SPARE));
-    steps.extend(spare.map(|c| Step::KeepVolume {
+    let pvcs = instances.iter().filter_map(|i| i.pvc);
+    let temporary = pvcs.filter(|c| c.annotations().contains_key(labels::SPARE));
+    steps.extend(temporary.map(|c| Step::MakePvcPermanent {
         name: c.name_any(),
         uid: c.uid().unwrap_or_default(),
     }));

@@ -10,9 +10,9 @@ use std::fmt;
 
 use super::app_secret::AppSecret;
 use super::child_kinds::ChildKind;
-use super::failover_events::Announcement;
-use super::other_ways::WaySecret;
-use super::tolerated_copies::Mark;
+use super::failover_events::FailoverEvent;
+use super::other_ways::VariantSecret;
+use super::tolerated_copies::ViolationMark;
 use domicile_api::names;
 
 /// One write to the Kubernetes API.
@@ -28,27 +28,27 @@ pub enum Step {
         name: String,
         term: i64,
         /// The primary that was recorded when this step was planned.
-        instead_of: Option<String>,
+        previous: Option<String>,
     },
     /// Creates the store's CA. The CAs that instances already trust remain in the bundle.
-    CreateAuthority,
+    CreateCa,
     /// Creates the next CA and adds it to the CA bundle.
-    AnnounceAuthority {
+    AddNextCa {
         /// The earliest time at which the new CA may become active.
         switch_after: Timestamp,
     },
     /// Makes the next CA the active one.
-    SwitchAuthority {
+    ActivateNextCa {
         /// The identifier of the next CA.
         next: String,
     },
     /// Removes the previous CAs from the CA bundle.
-    RetireAuthorities {
+    RetireOldCas {
         /// The identifier of the active CA.
         active: String,
     },
     /// Writes the current CA bundle to an instance's TLS Secret, keeping its certificate.
-    Entrust {
+    UpdateCaBundle {
         instance: String,
     },
     /// Issues or renews an instance's certificate.
@@ -60,61 +60,61 @@ pub enum Step {
     /// Creates or updates the application Secret, keeping its password.
     WriteAppSecret(Box<AppSecret>),
     /// Creates or updates the Secret of a connection variant, with the application's password.
-    WriteWaySecret(Box<WaySecret>),
+    WriteVariantSecret(Box<VariantSecret>),
     /// Creates or updates the Secret of a declared role, keeping its password.
     WriteRoleSecret(Box<AppSecret>),
     /// Copies the passwords of the declared roles to the Secret that the instances mount.
-    HandOverPasswords,
+    SyncRolePasswords,
     /// Writes the Secret that gives the instances access to the witness bucket.
     WriteWitnessSecret,
     /// Creates an object that must not exist yet.
-    Create(Object, Box<Value>),
+    Create(ObjectKind, Box<Value>),
     /// Updates a child object to its desired state.
     Update(ChildKind, Box<DynamicObject>),
     /// Deletes an object.
     Delete {
-        object: Object,
+        object: ObjectKind,
         name: String,
         /// A precondition that protects a recreated object of the same name.
         uid: String,
     },
     /// Annotates a PVC with the term in which it holds the primary's data.
-    MarkPrimaryVolume {
+    AnnotatePrimaryPvc {
         name: String,
         uid: String,
         term: i64,
     },
     /// Sets or clears the residency violation annotations of a PVC.
-    MarkClaim {
+    AnnotateViolation {
         name: String,
         uid: String,
         /// The violation state to record, or `None` to clear it.
-        mark: Option<Mark>,
+        mark: Option<ViolationMark>,
     },
     /// Removes the temporary annotation from a PVC whose instance has become a regular one.
-    KeepVolume {
+    MakePvcPermanent {
         name: String,
         uid: String,
     },
     /// Changes the zone label of an unbound PVC.
-    MoveClaim {
+    SetPvcZone {
         name: String,
         uid: String,
         /// The observed resource version. It is a precondition, because the PVC may have been bound
         /// since.
-        version: String,
+        resource_version: String,
         zone: String,
     },
     /// Deletes an unbound PVC so that it is recreated from the current spec.
-    DiscardClaim {
+    DeleteUnboundPvc {
         name: String,
         uid: String,
         /// The observed resource version. It is a precondition, because the PVC may have been bound
         /// since.
-        version: String,
+        resource_version: String,
     },
     /// Raises the storage request of a PVC.
-    EnlargeVolume {
+    ExpandPvc {
         name: String,
         uid: String,
         /// The new size, as a Kubernetes quantity.
@@ -127,7 +127,7 @@ pub enum Step {
         uid: String,
     },
     /// Emits a Kubernetes event.
-    Tell {
+    EmitEvent {
         /// The event reason, in `UpperCamelCase`.
         reason: &'static str,
         /// Whether the event type is `Warning` instead of `Normal`.
@@ -136,7 +136,7 @@ pub enum Step {
         note: String,
     },
     /// Emits the event for a failover, at most once.
-    AnnounceFailover(Announcement),
+    EmitFailoverEvent(FailoverEvent),
     /// Removes an annotation from the store if it still has the given value.
     RemoveAnnotation {
         name: &'static str,
@@ -144,14 +144,14 @@ pub enum Step {
         value: String,
     },
     /// Removes the fields that a deleted instance reported from the store status.
-    ForgetInstance {
+    RemoveInstanceStatus {
         name: String,
     },
 }
 
 /// The kind of object that a step creates or deletes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Object {
+pub enum ObjectKind {
     Pod,
     /// A PersistentVolumeClaim.
     Claim,
@@ -163,11 +163,11 @@ pub enum Object {
 impl Step {
     /// Returns the step that deletes an observed child object.
     #[must_use]
-    pub fn delete_child(kind: ChildKind, found: &DynamicObject) -> Self {
+    pub fn delete_child(kind: ChildKind, object: &DynamicObject) -> Self {
         Self::Delete {
-            object: Object::Child(kind),
-            name: found.name_any(),
-            uid: found.metadata.uid.clone().unwrap_or_default(),
+            object: ObjectKind::Child(kind),
+            name: object.name_any(),
+            uid: object.metadata.uid.clone().unwrap_or_default(),
         }
     }
 
@@ -175,7 +175,7 @@ impl Step {
     #[must_use]
     pub fn delete_secret(name: &str, uid: &str) -> Self {
         Self::Delete {
-            object: Object::Secret,
+            object: ObjectKind::Secret,
             name: name.to_owned(),
             uid: uid.to_owned(),
         }
@@ -184,31 +184,31 @@ impl Step {
     /// Returns whether the step affects only client access to `store`: declared roles, poolers,
     /// external Services and their Secrets. No other step depends on such a step.
     #[must_use]
-    pub fn is_for_clients(&self, store: &str) -> bool {
+    pub fn is_client_access_only(&self, store: &str) -> bool {
         let pooler = names::pooler(store);
-        let way = |object: Object, name: &str| {
-            let external = object == Object::Child(ChildKind::Service);
+        let is_access_object = |object: ObjectKind, name: &str| {
+            let external = object == ObjectKind::Child(ChildKind::Service);
             name == pooler
                 || name == names::pooler_peers(store)
                 || external && name.ends_with(names::EXTERNAL)
         };
         match self {
-            Self::WriteRoleSecret(_) | Self::HandOverPasswords | Self::WriteWaySecret(_) => true,
-            Self::IssueCertificate { instance, .. } | Self::Entrust { instance } => {
+            Self::WriteRoleSecret(_) | Self::SyncRolePasswords | Self::WriteVariantSecret(_) => true,
+            Self::IssueCertificate { instance, .. } | Self::UpdateCaBundle { instance } => {
                 *instance == pooler
             }
-            Self::Create(object, value) => way(
+            Self::Create(object, value) => is_access_object(
                 *object,
                 value["metadata"]["name"].as_str().unwrap_or_default(),
             ),
-            Self::Update(kind, object) => way(Object::Child(*kind), &object.name_any()),
-            Self::Delete { object, name, .. } => way(*object, name),
+            Self::Update(kind, object) => is_access_object(ObjectKind::Child(*kind), &object.name_any()),
+            Self::Delete { object, name, .. } => is_access_object(*object, name),
             _ => false,
         }
     }
 }
 
-impl fmt::Display for Object {
+impl fmt::Display for ObjectKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Pod => f.write_str("Pod"),
@@ -227,27 +227,27 @@ impl fmt::Display for Step {
             Self::RecordPrimary { name, term, .. } => {
                 write!(f, "record {name} as the primary in term {term}")
             }
-            Self::CreateAuthority => write!(f, "create the CA"),
-            Self::AnnounceAuthority { switch_after } => {
+            Self::CreateCa => write!(f, "create the CA"),
+            Self::AddNextCa { switch_after } => {
                 write!(f, "add a new CA that becomes active after {switch_after}")
             }
-            Self::SwitchAuthority { next } => write!(f, "activate CA {next}"),
-            Self::RetireAuthorities { active } => {
+            Self::ActivateNextCa { next } => write!(f, "activate CA {next}"),
+            Self::RetireOldCas { active } => {
                 write!(f, "retire all CAs except {active}")
             }
-            Self::Entrust { instance } => write!(f, "update the CA bundle of {instance}"),
+            Self::UpdateCaBundle { instance } => write!(f, "update the CA bundle of {instance}"),
             Self::IssueCertificate { instance, .. } => {
                 write!(f, "issue a certificate for {instance}")
             }
             Self::WriteAppSecret(_) => write!(f, "write the application Secret"),
-            Self::WriteWaySecret(secret) => {
-                write!(f, "write the connection Secret for {}", secret.way)
+            Self::WriteVariantSecret(secret) => {
+                write!(f, "write the connection Secret for {}", secret.variant)
             }
             Self::WriteRoleSecret(secret) => {
                 write!(f, "write the Secret of role {}", secret.username)
             }
             Self::WriteWitnessSecret => write!(f, "write the Secret for the witness bucket"),
-            Self::HandOverPasswords => write!(
+            Self::SyncRolePasswords => write!(
                 f,
                 "write the Secret that passes role passwords to the instances"
             ),
@@ -261,20 +261,20 @@ impl fmt::Display for Step {
             Self::Update(kind, object) => write!(f, "update {kind:?} {}", object.name_any()),
             Self::Delete { object, name, .. } => write!(f, "delete {object} {name}"),
             Self::Fence { name, .. } => write!(f, "fence instance {name}"),
-            Self::MarkPrimaryVolume { name, term, .. } => {
+            Self::AnnotatePrimaryPvc { name, term, .. } => {
                 write!(
                     f,
                     "annotate PVC {name} as the primary's volume in term {term}"
                 )
             }
-            Self::MarkClaim { name, mark, .. } => match mark {
-                Some(Mark::Tolerated(since)) => {
+            Self::AnnotateViolation { name, mark, .. } => match mark {
+                Some(ViolationMark::Tolerated(since)) => {
                     write!(
                         f,
                         "annotate PVC {name} as a residency violation tolerated since {since}"
                     )
                 }
-                Some(Mark::Leaves(since)) => {
+                Some(ViolationMark::Evicting(since)) => {
                     write!(
                         f,
                         "annotate PVC {name} as a residency violation enforced since {since}"
@@ -285,22 +285,22 @@ impl fmt::Display for Step {
                     "remove the residency violation annotations from PVC {name}"
                 ),
             },
-            Self::KeepVolume { name, .. } => {
+            Self::MakePvcPermanent { name, .. } => {
                 write!(f, "mark the temporary PVC {name} as permanent")
             }
-            Self::MoveClaim { name, zone, .. } => {
+            Self::SetPvcZone { name, zone, .. } => {
                 write!(f, "move the unbound PVC {name} to zone {zone}")
             }
-            Self::DiscardClaim { name, .. } => {
+            Self::DeleteUnboundPvc { name, .. } => {
                 write!(f, "delete the unbound PVC {name} in order to recreate it")
             }
-            Self::EnlargeVolume { name, size, .. } => write!(f, "expand PVC {name} to {size}"),
-            Self::Tell { reason, note, .. } => write!(f, "record event {reason}: {note}"),
-            Self::AnnounceFailover(failover) => {
+            Self::ExpandPvc { name, size, .. } => write!(f, "expand PVC {name} to {size}"),
+            Self::EmitEvent { reason, note, .. } => write!(f, "record event {reason}: {note}"),
+            Self::EmitFailoverEvent(failover) => {
                 write!(f, "record the failover event: {}", failover.note)
             }
             Self::RemoveAnnotation { name, .. } => write!(f, "remove the annotation {name}"),
-            Self::ForgetInstance { name } => write!(f, "remove instance {name} from the status"),
+            Self::RemoveInstanceStatus { name } => write!(f, "remove instance {name} from the status"),
         }
     }
 }

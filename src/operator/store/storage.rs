@@ -11,98 +11,98 @@ use kube::ResourceExt;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-use super::first_primary::initialised;
-use super::instances::{Instance, bound};
-use super::lifecycle::ending;
-use super::observe::Observed;
-use super::retirement::ours;
-use super::room::{lacks_room, wanted_size};
+use super::first_primary::is_initialized;
+use super::instances::{Instance, is_bound};
+use super::lifecycle::is_pvc_terminating;
+use super::observe::ObservedState;
+use super::retirement::is_managed_pvc;
+use super::room::{growth_limit_message, desired_size};
 use super::step::Step;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::labels;
 use domicile_api::quantity::{self, Quantity};
 
-const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
+const PROVISIONER_ANNOTATION: &str = "volume.kubernetes.io/storage-provisioner";
 
 /// Parses a Kubernetes quantity. An invalid quantity counts as zero.
-pub(super) fn amount(text: &str) -> Quantity {
+pub(super) fn parse_quantity(text: &str) -> Quantity {
     text.parse().unwrap_or(Quantity::ZERO)
 }
 
-fn storage(amounts: Option<&BTreeMap<String, Text>>) -> Option<&str> {
-    amounts?.get("storage").map(|t| t.0.as_str())
+fn storage_quantity(resources: Option<&BTreeMap<String, Text>>) -> Option<&str> {
+    resources?.get("storage").map(|t| t.0.as_str())
 }
 
 /// Returns the storage request of a PVC.
-pub(super) fn asked(claim: &PersistentVolumeClaim) -> &str {
-    let resources = claim.spec.as_ref().and_then(|s| s.resources.as_ref());
-    storage(resources.and_then(|r| r.requests.as_ref())).unwrap_or_default()
+pub(super) fn requested_size(pvc: &PersistentVolumeClaim) -> &str {
+    let resources = pvc.spec.as_ref().and_then(|s| s.resources.as_ref());
+    storage_quantity(resources.and_then(|r| r.requests.as_ref())).unwrap_or_default()
 }
 
 /// Returns the capacity of a PVC, capped at its request.
 ///
 /// The capacity is below the request during an expansion. Some drivers provide more than requested,
 /// which does not indicate how much data the volume holds.
-fn has(claim: &PersistentVolumeClaim) -> &str {
-    let asked = asked(claim);
-    let given = claim.status.as_ref().and_then(|s| s.capacity.as_ref());
-    storage(given)
-        .filter(|given| amount(given) < amount(asked))
-        .unwrap_or(asked)
+fn current_size(pvc: &PersistentVolumeClaim) -> &str {
+    let requested = requested_size(pvc);
+    let capacity = pvc.status.as_ref().and_then(|s| s.capacity.as_ref());
+    storage_quantity(capacity)
+        .filter(|capacity| parse_quantity(capacity) < parse_quantity(requested))
+        .unwrap_or(requested)
 }
 
 /// Returns the name of a PVC's StorageClass, or an empty string.
-fn class(claim: &PersistentVolumeClaim) -> &str {
-    let spec = claim.spec.as_ref();
+fn storage_class(pvc: &PersistentVolumeClaim) -> &str {
+    let spec = pvc.spec.as_ref();
     spec.and_then(|s| s.storage_class_name.as_deref())
         .unwrap_or_default()
 }
 
 /// Returns the size of the store's largest bound PVC, including manually expanded ones.
 #[must_use]
-pub fn largest(observed: &Observed) -> Option<&str> {
-    let claims = observed.claims.iter();
-    claims
-        .filter(|c| ours(observed, c) && bound(c) && !ending(c))
-        .map(has)
-        .max_by_key(|text| amount(text))
+pub fn largest_size(observed: &ObservedState) -> Option<&str> {
+    let pvcs = observed.pvcs.iter();
+    pvcs
+        .filter(|c| is_managed_pvc(observed, c) && is_bound(c) && !is_pvc_terminating(c))
+        .map(current_size)
+        .max_by_key(|text| parse_quantity(text))
 }
 
 /// Returns the size for a new PVC, which must fit the data that is cloned into it.
-fn size_of_new(observed: &Observed) -> &str {
-    let wanted = wanted_size(&observed.store, &observed.claims);
-    let elsewhere = observed.store.status.iter().flat_map(|s| &s.elsewhere);
-    let elsewhere = elsewhere.filter_map(|e| e.volume_wanted.as_deref());
-    largest(observed)
+fn new_pvc_size(observed: &ObservedState) -> &str {
+    let desired = desired_size(&observed.store, &observed.pvcs);
+    let remote = observed.store.status.iter().flat_map(|s| &s.elsewhere);
+    let remote = remote.filter_map(|e| e.volume_wanted.as_deref());
+    largest_size(observed)
         .into_iter()
-        .chain(elsewhere)
+        .chain(remote)
         // `max_by_key` returns the last of equal values, so the notation in the spec wins.
-        .chain([wanted])
-        .max_by_key(|text| amount(text))
-        .unwrap_or(wanted)
+        .chain([desired])
+        .max_by_key(|text| parse_quantity(text))
+        .unwrap_or(desired)
 }
 
 /// Sets the storage request of a new PVC manifest, and annotates the PVC if it is for a temporary
 /// standby.
 #[must_use]
-pub fn sized(observed: &Observed, mut claim: Value) -> Value {
-    claim["spec"]["resources"]["requests"]["storage"] = json!(size_of_new(observed));
-    if observed.makes_spare {
-        claim["metadata"]["annotations"][labels::SPARE] = json!("true");
+pub fn prepare_new_pvc(observed: &ObservedState, mut pvc: Value) -> Value {
+    pvc["spec"]["resources"]["requests"]["storage"] = json!(new_pvc_size(observed));
+    if observed.adding_temporary_standby {
+        pvc["metadata"]["annotations"][labels::SPARE] = json!("true");
     }
-    claim
+    pvc
 }
 
 /// Returns the StorageClasses of the PVCs that request less than `size`.
-pub fn classes_to_grow<'a>(claims: &'a [PersistentVolumeClaim], size: &str) -> BTreeSet<&'a str> {
-    let smaller = claims.iter().filter(|c| amount(asked(c)) < amount(size));
-    smaller.map(class).filter(|name| !name.is_empty()).collect()
+pub fn classes_needing_expansion<'a>(pvcs: &'a [PersistentVolumeClaim], size: &str) -> BTreeSet<&'a str> {
+    let smaller = pvcs.iter().filter(|c| parse_quantity(requested_size(c)) < parse_quantity(size));
+    smaller.map(storage_class).filter(|name| !name.is_empty()).collect()
 }
 
 /// Returns whether a PVC has a data source or previously belonged to a primary.
-fn brings_data(claim: &PersistentVolumeClaim) -> bool {
-    let term = claim.annotations().get(labels::PRIMARY_TERM);
-    claim
+fn has_existing_data(pvc: &PersistentVolumeClaim) -> bool {
+    let term = pvc.annotations().get(labels::PRIMARY_TERM);
+    pvc
         .spec
         .as_ref()
         .is_some_and(|s| s.data_source.is_some() || s.data_source_ref.is_some())
@@ -117,37 +117,37 @@ fn brings_data(claim: &PersistentVolumeClaim) -> bool {
 /// An unbound PVC cannot be modified and may stay pending forever, so it is recreated if its size
 /// or StorageClass is outdated. A PVC with existing data is never recreated: a restored PVC is also
 /// unbound until its pod exists.
-pub fn tend(observed: &Observed, instances: &[Instance<'_>], primary: &str, steps: &mut Vec<Step>) {
-    let wanted = &observed.store.spec.storage;
-    let size = wanted_size(&observed.store, &observed.claims);
-    let claims = || instances.iter().filter_map(|i| Some((i, i.claim?)));
-    let taken_up = !initialised(observed) && observed.claims.iter().any(brings_data);
-    for (instance, claim) in claims().filter(|(_, c)| !bound(c) && !ending(c)) {
-        let other_class = match wanted.storage_class_name.as_deref() {
-            Some(name) => name != class(claim),
+pub fn reconcile_pvcs(observed: &ObservedState, instances: &[Instance<'_>], primary: &str, steps: &mut Vec<Step>) {
+    let storage_spec = &observed.store.spec.storage;
+    let size = desired_size(&observed.store, &observed.pvcs);
+    let pvcs = || instances.iter().filter_map(|i| Some((i, i.pvc?)));
+    let is_adopting = !is_initialized(observed) && observed.pvcs.iter().any(has_existing_data);
+    for (instance, pvc) in pvcs().filter(|(_, c)| !is_bound(c) && !is_pvc_terminating(c)) {
+        let class_changed = match storage_spec.storage_class_name.as_deref() {
+            Some(name) => name != storage_class(pvc),
             // The spec has reverted to the cluster's default StorageClass.
-            None => claim.annotations().contains_key(labels::STORAGE_CLASS),
+            None => pvc.annotations().contains_key(labels::STORAGE_CLASS),
         };
-        let outdated = other_class || !quantity::same(asked(claim), size_of_new(observed));
-        let data_lost = instance.name == primary && initialised(observed);
-        if outdated && !data_lost && !taken_up && !brings_data(claim) {
-            steps.push(Step::DiscardClaim {
+        let outdated = class_changed || !quantity::same(requested_size(pvc), new_pvc_size(observed));
+        let data_lost = instance.name == primary && is_initialized(observed);
+        if outdated && !data_lost && !is_adopting && !has_existing_data(pvc) {
+            steps.push(Step::DeleteUnboundPvc {
                 name: instance.name.clone(),
-                uid: claim.uid().unwrap_or_default(),
-                version: claim.resource_version().unwrap_or_default(),
+                uid: pvc.uid().unwrap_or_default(),
+                resource_version: pvc.resource_version().unwrap_or_default(),
             });
         }
     }
-    let grows = |claim: &PersistentVolumeClaim| {
-        bound(claim)
-            && !ending(claim)
-            && amount(asked(claim)) < amount(size)
-            && observed.growable.get(class(claim)) == Some(&true)
+    let can_expand = |pvc: &PersistentVolumeClaim| {
+        is_bound(pvc)
+            && !is_pvc_terminating(pvc)
+            && parse_quantity(requested_size(pvc)) < parse_quantity(size)
+            && observed.expandable_classes.get(storage_class(pvc)) == Some(&true)
     };
-    if let Some((instance, claim)) = claims().find(|(_, c)| grows(c)) {
-        steps.push(Step::EnlargeVolume {
+    if let Some((instance, pvc)) = pvcs().find(|(_, c)| can_expand(c)) {
+        steps.push(Step::ExpandPvc {
             name: instance.name.clone(),
-            uid: claim.uid().unwrap_or_default(),
+            uid: pvc.uid().unwrap_or_default(),
             size: size.to_owned(),
         });
     }
@@ -156,90 +156,90 @@ pub fn tend(observed: &Observed, instances: &[Instance<'_>], primary: &str, step
 /// Returns the `Provisioned` condition: whether every instance has a volume of the requested size
 /// and StorageClass.
 #[must_use]
-pub fn verdict(observed: &Observed, instances: &[Instance<'_>]) -> ConditionDraft {
-    let size = wanted_size(&observed.store, &observed.claims);
-    let mut findings: Vec<Finding> = instances.iter().map(|i| find(observed, size, i)).collect();
+pub fn provisioned_condition(observed: &ObservedState, instances: &[Instance<'_>]) -> ConditionDraft {
+    let size = desired_size(&observed.store, &observed.pvcs);
+    let mut findings: Vec<VolumeFinding> = instances.iter().map(|i| check_volume(observed, size, i)).collect();
     findings.retain(|f| f.reason != reasons::AS_SPECIFIED);
-    findings.extend(lacks_room(&observed.store).map(|words| Finding {
+    findings.extend(growth_limit_message(&observed.store).map(|message| VolumeFinding {
         reason: reasons::VOLUME_CANNOT_GROW,
-        words,
+        message,
     }));
     // Problems that a user can fix come first and determine the reason.
-    findings.sort_by_key(|f| ORDER.iter().position(|reason| *reason == f.reason));
+    findings.sort_by_key(|f| REASON_PRIORITY.iter().position(|reason| *reason == f.reason));
     let kind = conditions::PROVISIONED;
     match findings.first() {
         None => {
-            let words = format!("every instance has a volume of at least {size}");
-            ConditionDraft::new(kind, true, reasons::AS_SPECIFIED, words)
+            let message = format!("every instance has a volume of at least {size}");
+            ConditionDraft::new(kind, true, reasons::AS_SPECIFIED, message)
         }
         Some(first) => {
-            let words: Vec<&str> = findings.iter().map(|f| f.words.as_str()).collect();
-            ConditionDraft::new(kind, false, first.reason, words.join("; "))
+            let message: Vec<&str> = findings.iter().map(|f| f.message.as_str()).collect();
+            ConditionDraft::new(kind, false, first.reason, message.join("; "))
         }
     }
 }
 
 /// The reason and message that one volume contributes to the condition.
-struct Finding {
+struct VolumeFinding {
     reason: &'static str,
-    words: String,
+    message: String,
 }
 
-const ORDER: [&str; 4] = [
+const REASON_PRIORITY: [&str; 4] = [
     reasons::VOLUME_CANNOT_GROW,
     reasons::STORAGE_CLASS_KEPT,
     reasons::RESIZING,
     reasons::STARTING,
 ];
 
-fn find(observed: &Observed, size: &str, instance: &Instance<'_>) -> Finding {
+fn check_volume(observed: &ObservedState, size: &str, instance: &Instance<'_>) -> VolumeFinding {
     let name = &instance.name;
-    let wanted = &observed.store.spec.storage;
-    let finding = |reason, words| Finding { reason, words };
-    let Some(claim) = instance.claim else {
+    let storage_spec = &observed.store.spec.storage;
+    let finding = |reason, message| VolumeFinding { reason, message };
+    let Some(pvc) = instance.pvc else {
         return finding(reasons::STARTING, format!("{name} has no volume yet"));
     };
-    if !bound(claim) {
-        return finding(reasons::STARTING, format!("{name} is {}", awaited(claim)));
+    if !is_bound(pvc) {
+        return finding(reasons::STARTING, format!("{name} is {}", pending_reason(pvc)));
     }
-    let (present, asked, class) = (has(claim), asked(claim), class(claim));
-    if amount(asked) < amount(size) {
+    let (current, requested, class) = (current_size(pvc), requested_size(pvc), storage_class(pvc));
+    if parse_quantity(requested) < parse_quantity(size) {
         // The size comes from automatic growth, not from `spec.storage.size`.
-        let by_itself = amount(&wanted.size) < amount(size);
-        let otherwise = if by_itself {
+        let is_auto_growth = parse_quantity(&storage_spec.size) < parse_quantity(size);
+        let alternative = if is_auto_growth {
             "free disk space"
         } else {
             "revert spec.storage.size"
         };
-        let why = match observed.growable.get(class) {
+        let cause = match observed.expandable_classes.get(class) {
             Some(true) => {
-                let words =
-                    format!("the volume of {name} will be expanded from {present} to {size}");
-                return finding(reasons::RESIZING, words);
+                let message =
+                    format!("the volume of {name} will be expanded from {current} to {size}");
+                return finding(reasons::RESIZING, message);
             }
             Some(false) => format!(
                 "StorageClass {class} does not allow volume expansion: set allowVolumeExpansion to true if its driver supports \
-                 expansion, or {otherwise}"
+                 expansion, or {alternative}"
             ),
             None if class.is_empty() => {
-                format!("it has no StorageClass, which volume expansion requires: {otherwise}")
+                format!("it has no StorageClass, which volume expansion requires: {alternative}")
             }
             None => format!(
-                "its StorageClass {class} no longer exists: recreate the StorageClass with allowVolumeExpansion, or {otherwise}"
+                "its StorageClass {class} no longer exists: recreate the StorageClass with allowVolumeExpansion, or {alternative}"
             ),
         };
-        let words = format!("the volume of {name} remains at {present} because {why}");
-        return finding(reasons::VOLUME_CANNOT_GROW, words);
+        let message = format!("the volume of {name} remains at {current} because {cause}");
+        return finding(reasons::VOLUME_CANNOT_GROW, message);
     }
-    if amount(present) < amount(asked) {
-        let mut words = format!("the volume of {name} is being expanded from {present} to {asked}");
-        if let Some(trouble) = trouble(claim) {
-            words.push_str(": ");
-            words.push_str(trouble);
+    if parse_quantity(current) < parse_quantity(requested) {
+        let mut message = format!("the volume of {name} is being expanded from {current} to {requested}");
+        if let Some(error) = expansion_error(pvc) {
+            message.push_str(": ");
+            message.push_str(error);
         }
-        return finding(reasons::RESIZING, words);
+        return finding(reasons::RESIZING, message);
     }
-    match wanted.storage_class_name.as_deref() {
+    match storage_spec.storage_class_name.as_deref() {
         Some(other) if other != class => finding(
             reasons::STORAGE_CLASS_KEPT,
             format!(
@@ -252,10 +252,10 @@ fn find(observed: &Observed, size: &str, instance: &Instance<'_>) -> Finding {
 
 /// Describes what an unbound PVC is waiting for, as a phrase that follows the instance name.
 #[must_use]
-pub fn awaited(claim: &PersistentVolumeClaim) -> String {
+pub fn pending_reason(pvc: &PersistentVolumeClaim) -> String {
     // Kubernetes records the responsible provisioner in this annotation.
-    let driver = claim.annotations().get(PROVISIONER);
-    match (class(claim), driver) {
+    let driver = pvc.annotations().get(PROVISIONER_ANNOTATION);
+    match (storage_class(pvc), driver) {
         ("", _) => "waiting for a volume without a StorageClass".to_owned(),
         (class, None) => format!("waiting for a volume of StorageClass {class}"),
         (class, Some(driver)) => {
@@ -265,9 +265,9 @@ pub fn awaited(claim: &PersistentVolumeClaim) -> String {
 }
 
 /// Returns the message of a PVC condition that explains why an expansion has not completed.
-fn trouble(claim: &PersistentVolumeClaim) -> Option<&str> {
-    let all = claim.status.as_ref()?.conditions.as_ref()?;
-    all.iter()
+fn expansion_error(pvc: &PersistentVolumeClaim) -> Option<&str> {
+    let pvc_conditions = pvc.status.as_ref()?.conditions.as_ref()?;
+    pvc_conditions.iter()
         .filter(|c| c.status == "True" && c.type_ != "Resizing")
         .find_map(|c| c.message.as_deref())
         .filter(|message| !message.is_empty())

@@ -5,10 +5,10 @@
 use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::InstanceStatus;
 
-use super::annotations::fenced;
+use super::annotations::is_fenced;
 use super::primary::{self, instance_of};
 
-fn entries(store: &PrivacyDataStore) -> &[InstanceStatus] {
+fn instance_statuses(store: &PrivacyDataStore) -> &[InstanceStatus] {
     store
         .status
         .as_ref()
@@ -18,12 +18,12 @@ fn entries(store: &PrivacyDataStore) -> &[InstanceStatus] {
 /// Returns the reason why an instance cannot be the target of a switchover, judging from the store
 /// object alone.
 #[must_use]
-pub fn obstacle(store: &PrivacyDataStore, name: &str) -> Option<String> {
-    let Some(entry) = entries(store).iter().find(|e| e.name == name) else {
-        let all: Vec<&str> = entries(store).iter().map(|e| e.name.as_str()).collect();
+pub fn switchover_blocker(store: &PrivacyDataStore, name: &str) -> Option<String> {
+    let Some(entry) = instance_statuses(store).iter().find(|e| e.name == name) else {
+        let names: Vec<&str> = instance_statuses(store).iter().map(|e| e.name.as_str()).collect();
         return Some(format!(
             "the store has no such instance; its instances are {}",
-            all.join(", ")
+            names.join(", ")
         ));
     };
     if entry.may_be_primary == Some(false) {
@@ -35,12 +35,12 @@ pub fn obstacle(store: &PrivacyDataStore, name: &str) -> Option<String> {
     if entry.leaving == Some(true) {
         return Some("the instance is being removed from the store".to_owned());
     }
-    if fenced(store, name) {
+    if is_fenced(store, name) {
         return Some("the instance is fenced; unfence it first".to_owned());
     }
     if entry.ready != Some(true) {
-        let said = entry.message.as_deref().unwrap_or("no reason reported");
-        return Some(format!("the instance is not ready: {said}"));
+        let message = entry.message.as_deref().unwrap_or("no reason reported");
+        return Some(format!("the instance is not ready: {message}"));
     }
     None
 }
@@ -48,12 +48,12 @@ pub fn obstacle(store: &PrivacyDataStore, name: &str) -> Option<String> {
 /// Counts the primary's failover slots that an instance has not synchronized. A switchover to it
 /// would lose them.
 #[must_use]
-pub fn missing_slots(store: &PrivacyDataStore, name: &str) -> i32 {
+pub fn count_missing_slots(store: &PrivacyDataStore, name: &str) -> i32 {
     let slots = |name: &str| {
-        let entry = entries(store).iter().find(|e| e.name == name);
+        let entry = instance_statuses(store).iter().find(|e| e.name == name);
         entry.and_then(|e| e.failover_slots).unwrap_or(0)
     };
-    primary::of(store).map_or(0, |primary| (slots(primary.name) - slots(name)).max(0))
+    primary::current(store).map_or(0, |primary| (slots(primary.name) - slots(name)).max(0))
 }
 
 /// Returns the best eligible standby for a switchover.
@@ -61,27 +61,27 @@ pub fn missing_slots(store: &PrivacyDataStore, name: &str) -> i32 {
 /// Prefers the fewest missing failover slots, then a synchronous standby, then the primary's
 /// region.
 #[must_use]
-pub fn best(store: &PrivacyDataStore) -> Option<&str> {
-    let primary = primary::of(store).map(|l| l.name.to_owned());
+pub fn best_switchover_target(store: &PrivacyDataStore) -> Option<&str> {
+    let primary = primary::current(store).map(|l| l.name.to_owned());
     let region = |name: Option<&str>| {
-        let entry = entries(store)
+        let entry = instance_statuses(store)
             .iter()
             .find(|e| Some(e.name.as_str()) == name);
         entry.and_then(|e| e.region.clone())
     };
-    let home = region(primary.as_deref());
-    let agreed = store.status.as_ref().and_then(|s| s.configuration.as_ref());
-    let waited_for =
-        |name: &str| agreed.is_some_and(|c| c.sync_members.iter().any(|m| instance_of(m) == name));
-    entries(store)
+    let primary_region = region(primary.as_deref());
+    let configuration = store.status.as_ref().and_then(|s| s.configuration.as_ref());
+    let is_synchronous =
+        |name: &str| configuration.is_some_and(|c| c.sync_members.iter().any(|m| instance_of(m) == name));
+    instance_statuses(store)
         .iter()
         .filter(|e| Some(&e.name) != primary.as_ref() && e.may_be_primary == Some(true))
-        .filter(|e| obstacle(store, &e.name).is_none())
+        .filter(|e| switchover_blocker(store, &e.name).is_none())
         .min_by_key(|e| {
             (
-                missing_slots(store, &e.name),
-                !waited_for(&e.name),
-                e.region != home,
+                count_missing_slots(store, &e.name),
+                !is_synchronous(&e.name),
+                e.region != primary_region,
                 e.name.clone(),
             )
         })
@@ -96,7 +96,7 @@ mod tests {
     use serde_json::json;
 
     fn store() -> PrivacyDataStore {
-        let instance = |n: u32, region: &str, role: &str, may: bool| json!({ "name": format!("s-{n}"), "region": region, "role": role, "ready": true, "term": 4, "mayBePrimary": may });
+        let instance = |n: u32, region: &str, role: &str, may_be_primary: bool| json!({ "name": format!("s-{n}"), "region": region, "role": role, "ready": true, "term": 4, "mayBePrimary": may_be_primary });
         serde_json::from_value(json!({
             "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore", "metadata": { "name": "s" },
             "spec": { "residencyPolicyRef": { "name": "p" }, "placement": [], "storage": { "size": "1Gi" } },
@@ -109,20 +109,20 @@ mod tests {
     }
 
     #[test]
-    fn a_standby_that_has_the_failover_slots_is_preferred() {
+    fn prefers_standby_with_failover_slots() {
         let mut s = store();
         let instances = &mut s.status.as_mut().unwrap().instances;
         for instance in &mut instances[..2] {
             instance.failover_slots = Some(1);
         }
-        assert_eq!(["s-1", "s-3"].map(|name| missing_slots(&s, name)), [0, 1]);
-        assert_eq!(best(&s), Some("s-1"));
+        assert_eq!(["s-1", "s-3"].map(|name| count_missing_slots(&s, name)), [0, 1]);
+        assert_eq!(best_switchover_target(&s), Some("s-1"));
     }
 
     #[test]
-    fn the_best_standby_is_waited_for_near_and_permitted() {
+    fn prefers_eligible_synchronous_standby_in_same_region() {
         let mut s = store();
-        assert_eq!(best(&s), Some("s-3"));
+        assert_eq!(best_switchover_target(&s), Some("s-3"));
         s.status
             .as_mut()
             .unwrap()
@@ -130,12 +130,12 @@ mod tests {
             .as_mut()
             .unwrap()
             .sync_members = vec!["s-1/a".into()];
-        assert_eq!(best(&s), Some("s-1"));
+        assert_eq!(best_switchover_target(&s), Some("s-1"));
         s.annotations_mut()
             .insert(labels::FENCE.into(), "s-1, s-3".into());
-        assert_eq!(best(&s), None);
-        assert!(obstacle(&s, "s-1").unwrap().contains("fenced"));
-        assert!(obstacle(&s, "s-4").unwrap().contains("region west"));
-        assert!(obstacle(&s, "s-9").unwrap().contains("s-1, s-2"));
+        assert_eq!(best_switchover_target(&s), None);
+        assert!(switchover_blocker(&s, "s-1").unwrap().contains("fenced"));
+        assert!(switchover_blocker(&s, "s-4").unwrap().contains("region west"));
+        assert!(switchover_blocker(&s, "s-9").unwrap().contains("s-1, s-2"));
     }
 }

@@ -29,14 +29,14 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::step::{Object, Step};
+use super::step::{ObjectKind, Step};
 use domicile_api::conditions::{self, reasons};
 use domicile_api::labels;
-use world::{NOW, World, node, policy, sample, store};
+use world::{NOW, World, node, policy, sample_world, store};
 
 #[test]
-fn a_store_comes_up_as_specified_and_is_then_left_alone() {
-    let mut world = sample();
+fn new_store_becomes_ready_and_needs_no_further_steps() {
+    let mut world = sample_world();
     world.settle();
     let (status, reason, message) = world.condition(conditions::READY);
     assert_eq!(
@@ -52,8 +52,8 @@ fn a_store_comes_up_as_specified_and_is_then_left_alone() {
     assert_eq!(world.condition(conditions::DURABLE).0, "True");
     assert!(world.plan().steps.is_empty());
     let zones: Vec<_> = world
-        .seen
-        .claims
+        .observed
+        .pvcs
         .iter()
         .map(|c| c.labels()[labels::ZONE].clone())
         .collect();
@@ -63,32 +63,32 @@ fn a_store_comes_up_as_specified_and_is_then_left_alone() {
 /// If the operator crashes after any step of the first plan, the next operator process converges to
 /// the same state.
 #[test]
-fn a_crash_after_any_step_leaks_and_loses_nothing() {
-    let mut reference = sample();
+fn converges_after_crash_at_any_step() {
+    let mut reference = sample_world();
     reference.settle();
-    let steps = sample().plan().steps.len();
+    let steps = sample_world().plan().steps.len();
     assert!(steps > 15, "{steps}");
     for k in 0..=steps {
-        let mut world = sample();
+        let mut world = sample_world();
         let plan = world.plan();
         for step in plan.steps.iter().take(k) {
             world.execute(step);
         }
         world.settle();
-        assert_eq!(world.digest(), reference.digest(), "crashed after step {k}");
+        assert_eq!(world.snapshot(), reference.snapshot(), "crashed after step {k}");
         assert_eq!(
-            world.seen.store.status.as_ref().unwrap().primary.as_deref(),
+            world.observed.store.status.as_ref().unwrap().primary.as_deref(),
             Some("consumers-1")
         );
     }
 }
 
 #[test]
-fn a_forbidden_region_is_refused_in_words_and_nothing_is_made() {
+fn rejects_forbidden_region_and_creates_nothing() {
     let mut world = World::new(&[("us-west", 1), ("eu-central", 1)]);
     let plan = world.plan();
     assert!(plan.steps.is_empty());
-    world.say(&plan);
+    world.write_status(&plan);
     let (status, reason, message) = world.condition(conditions::STALLED);
     assert_eq!(
         (status.as_str(), reason.as_str()),
@@ -101,16 +101,16 @@ fn a_forbidden_region_is_refused_in_words_and_nothing_is_made() {
 }
 
 #[test]
-fn a_missing_policy_permits_nothing_but_takes_nothing_down() {
-    let mut world = sample();
-    world.seen.policy = None;
+fn missing_policy_stalls_store_without_stopping_it() {
+    let mut world = sample_world();
+    world.observed.policy = None;
     assert!(world.plan().steps.is_empty());
-    let mut world = sample();
+    let mut world = sample_world();
     world.settle();
-    world.seen.policy = None;
+    world.observed.policy = None;
     let plan = world.plan();
     assert!(plan.steps.is_empty());
-    world.say(&plan);
+    world.write_status(&plan);
     assert_eq!(
         world.condition(conditions::STALLED).1,
         reasons::POLICY_NOT_FOUND
@@ -119,16 +119,16 @@ fn a_missing_policy_permits_nothing_but_takes_nothing_down() {
 }
 
 #[test]
-fn a_region_added_unlawfully_to_a_running_store_stops_nothing() {
-    let mut world = sample();
+fn adding_forbidden_region_keeps_store_running() {
+    let mut world = sample_world();
     world.settle();
-    let before = world.digest();
+    let before = world.snapshot();
     let spec = store(&[("us-west", 2), ("us-east", 1), ("eu-central", 1)]).spec;
-    world.store(|s| s.spec = spec);
+    world.update_store(|s| s.spec = spec);
     // The primary's pod is lost at the same time, and must be recreated despite the invalid spec.
-    world.seen.pods.retain(|p| p.name_any() != "consumers-1");
+    world.observed.pods.retain(|p| p.name_any() != "consumers-1");
     world.settle();
-    assert_eq!(world.digest(), before);
+    assert_eq!(world.snapshot(), before);
     assert_eq!(
         world.condition(conditions::STALLED).1,
         reasons::REGION_NOT_PERMITTED
@@ -137,9 +137,9 @@ fn a_region_added_unlawfully_to_a_running_store_stops_nothing() {
 }
 
 #[test]
-fn without_a_lawful_node_the_store_waits_and_says_so() {
-    let mut world = sample();
-    world.seen.nodes.retain(|n| n.name != "e1");
+fn waits_for_eligible_node_and_reports_it() {
+    let mut world = sample_world();
+    world.observed.nodes.retain(|n| n.name != "e1");
     world.settle();
     let (_, reason, message) = world.condition(conditions::READY);
     assert_eq!(reason, reasons::NO_LAWFUL_NODE);
@@ -148,20 +148,20 @@ fn without_a_lawful_node_the_store_waits_and_says_so() {
         "2/3 instances ready; 1 instance(s) waiting for a node in region us-east: no node is verified to be in that region; the \
          operator does not fall back to another region"
     );
-    world.seen.nodes.push(node("e2", "us-east", "a"));
+    world.observed.nodes.push(node("e2", "us-east", "a"));
     world.settle();
     assert_eq!(world.condition(conditions::READY).0, "True");
 }
 
 /// Makes the Regions also match on the node's provider ID, which a pod's node affinity cannot
 /// express.
-fn by_provider(world: &mut World) {
-    for region in &mut world.seen.regions {
+fn require_provider_id(world: &mut World) {
+    for region in &mut world.observed.regions {
         let mut new = (**region).clone();
         new.spec.nodes.provider_id_prefix = Some("cloud://".into());
         *region = Arc::new(new);
     }
-    for node in &mut world.seen.nodes {
+    for node in &mut world.observed.nodes {
         node.provider_id = Some(format!("cloud://{}", node.name));
     }
 }
@@ -169,9 +169,9 @@ fn by_provider(world: &mut World) {
 /// Covers clusters where the operator cannot label nodes, or where an autoscaler adds no node for
 /// an unknown label.
 #[test]
-fn where_labels_say_it_all_no_stamp_is_needed() {
-    let mut world = sample();
-    for node in &mut world.seen.nodes {
+fn region_label_is_optional_if_region_matches_on_labels_only() {
+    let mut world = sample_world();
+    for node in &mut world.observed.nodes {
         node.labels.remove(labels::NODE_REGION);
     }
     world.settle();
@@ -179,15 +179,15 @@ fn where_labels_say_it_all_no_stamp_is_needed() {
 }
 
 #[test]
-fn a_node_without_the_stamp_takes_nothing_where_labels_do_not_say_it_all() {
-    let mut world = sample();
-    by_provider(&mut world);
-    for node in &mut world.seen.nodes {
+fn region_label_is_required_if_region_matches_on_provider_id() {
+    let mut world = sample_world();
+    require_provider_id(&mut world);
+    for node in &mut world.observed.nodes {
         node.labels.remove(labels::NODE_REGION);
     }
     let plan = world.plan();
     assert!(plan.steps.is_empty());
-    world.say(&plan);
+    world.write_status(&plan);
     assert_eq!(
         world.condition(conditions::READY).1,
         reasons::NO_LAWFUL_NODE
@@ -197,13 +197,13 @@ fn a_node_without_the_stamp_takes_nothing_where_labels_do_not_say_it_all() {
 /// Otherwise all instances of a region could land permanently on the first node that gets the
 /// verified region label.
 #[test]
-fn nothing_is_placed_while_a_regions_nodes_are_being_stamped() {
-    let mut world = sample();
-    by_provider(&mut world);
-    world.seen.nodes[1].labels.remove(labels::NODE_REGION);
+fn defers_placement_until_all_region_nodes_are_labeled() {
+    let mut world = sample_world();
+    require_provider_id(&mut world);
+    world.observed.nodes[1].labels.remove(labels::NODE_REGION);
     let plan = world.plan();
     assert!(plan.steps.is_empty(), "{:?}", plan.steps);
-    world.say(&plan);
+    world.write_status(&plan);
     let (_, reason, message) = world.condition(conditions::READY);
     assert_eq!(reason, reasons::NO_LAWFUL_NODE);
     assert!(
@@ -212,33 +212,33 @@ fn nothing_is_placed_while_a_regions_nodes_are_being_stamped() {
     );
 
     // An unschedulable node does not block placement on the others.
-    world.seen.nodes[1].usable = false;
+    world.observed.nodes[1].usable = false;
     assert!(!world.plan().steps.is_empty());
 
-    world.seen.nodes[1].usable = true;
-    let stamp = (labels::NODE_REGION.to_owned(), "us-west".to_owned());
-    world.seen.nodes[1].labels.extend([stamp]);
+    world.observed.nodes[1].usable = true;
+    let region_label = (labels::NODE_REGION.to_owned(), "us-west".to_owned());
+    world.observed.nodes[1].labels.extend([region_label]);
     world.settle();
     assert_eq!(world.condition(conditions::READY).0, "True");
 }
 
 #[test]
-fn a_lost_pod_comes_back_on_its_volume_and_an_evicted_one_is_replaced() {
-    let mut world = sample();
+fn recreates_lost_and_evicted_pods_on_their_pvcs() {
+    let mut world = sample_world();
     world.settle();
-    let before = world.digest();
-    let claims: Vec<_> = world.seen.claims.iter().map(ResourceExt::uid).collect();
-    world.seen.pods.retain(|p| p.name_any() != "consumers-2");
-    let evicted = world.seen.pods.last_mut().unwrap();
+    let before = world.snapshot();
+    let pvc_uids: Vec<_> = world.observed.pvcs.iter().map(ResourceExt::uid).collect();
+    world.observed.pods.retain(|p| p.name_any() != "consumers-2");
+    let evicted = world.observed.pods.last_mut().unwrap();
     assert_eq!(evicted.name_any(), "consumers-3");
     evicted.status.as_mut().unwrap().phase = Some("Failed".into());
     world.settle();
-    assert_eq!(world.digest(), before);
+    assert_eq!(world.snapshot(), before);
     assert_eq!(
-        claims,
+        pvc_uids,
         world
-            .seen
-            .claims
+            .observed
+            .pvcs
             .iter()
             .map(ResourceExt::uid)
             .collect::<Vec<_>>()
@@ -246,7 +246,7 @@ fn a_lost_pod_comes_back_on_its_volume_and_an_evicted_one_is_replaced() {
 }
 
 #[test]
-fn a_pod_that_was_killed_does_not_wait_for_the_kubelets_pauses() {
+fn replaces_killed_pod_instead_of_waiting_for_crash_loop_backoff() {
     // Columns: waiting reason, pod age in seconds, run time in seconds, exit code, and whether the
     // pod is replaced.
     let cases = [
@@ -256,8 +256,8 @@ fn a_pod_that_was_killed_does_not_wait_for_the_kubelets_pauses() {
         ("CrashLoopBackOff", 500, 400, 1, false),
         ("ContainerCreating", 500, 400, 137, false),
     ];
-    for (reason, age, ran, code, due) in cases {
-        let mut world = sample();
+    for (reason, age, runtime, code, expect_replaced) in cases {
+        let mut world = sample_world();
         world.settle();
         let at = |s: i64| json!(jiff::Timestamp::from_second(1_800_000_000 + s).unwrap());
         let status = json!({
@@ -265,26 +265,26 @@ fn a_pod_that_was_killed_does_not_wait_for_the_kubelets_pauses() {
             "containerStatuses": [{
                 "name": "postgres", "image": "i", "imageID": "i", "ready": false, "restartCount": 2,
                 "state": {"waiting": {"reason": reason}},
-                "lastState": {"terminated": {"exitCode": code, "startedAt": at(age - ran), "finishedAt": at(age)}},
+                "lastState": {"terminated": {"exitCode": code, "startedAt": at(age - runtime), "finishedAt": at(age)}},
             }],
         });
-        let pod = world.seen.pods.last_mut().unwrap();
+        let pod = world.observed.pods.last_mut().unwrap();
         pod.status = Some(serde_json::from_value(status).unwrap());
         pod.metadata.creation_timestamp = Some(serde_json::from_value(at(0)).unwrap());
         let uid = pod.uid().unwrap();
         let deleted =
             world.plan().steps.iter().any(
-                |s| matches!(s, Step::Delete { object: Object::Pod, uid: u, .. } if *u == uid),
+                |s| matches!(s, Step::Delete { object: ObjectKind::Pod, uid: u, .. } if *u == uid),
             );
-        assert_eq!(deleted, due, "{reason}, {age} s, {ran} s, {code}");
+        assert_eq!(deleted, expect_replaced, "{reason}, {age} s, {runtime} s, {code}");
     }
 }
 
 #[test]
-fn a_new_image_is_rolled_out_one_at_a_time_with_the_primary_last() {
-    let mut world = sample();
+fn rolls_out_new_image_one_pod_at_a_time_with_primary_last() {
+    let mut world = sample_world();
     world.settle();
-    world.store(|s| s.spec.postgres.image = "postgres:17.9".into());
+    world.update_store(|s| s.spec.postgres.image = "postgres:17.9".into());
     let mut order = Vec::new();
     for _ in 0..10 {
         let plan = world.plan();
@@ -300,10 +300,10 @@ fn a_new_image_is_rolled_out_one_at_a_time_with_the_primary_last() {
 }
 
 #[test]
-fn a_bad_image_costs_one_standby() {
-    let mut world = sample();
+fn bad_image_takes_down_only_one_standby() {
+    let mut world = sample_world();
     world.settle();
-    world.store(|s| s.spec.postgres.image = "no:such".into());
+    world.update_store(|s| s.spec.postgres.image = "no:such".into());
     for step in world.plan().steps {
         world.execute(&step);
     }
@@ -312,7 +312,7 @@ fn a_bad_image_costs_one_standby() {
         world.execute(&step);
     }
     assert!(world.plan().steps.is_empty(), "{:?}", world.plan().steps);
-    world.store(|s| s.spec.postgres.image = "postgres:17".into());
+    world.update_store(|s| s.spec.postgres.image = "postgres:17".into());
     assert_eq!(
         world.plan().steps.len(),
         1,
@@ -321,65 +321,65 @@ fn a_bad_image_costs_one_standby() {
 }
 
 #[test]
-fn shrinking_removes_the_instance_and_keeps_its_volume() {
-    let mut world = sample();
+fn scale_down_removes_instance_and_retains_its_pvc() {
+    let mut world = sample_world();
     world.settle();
     let spec = store(&[("us-west", 2)]).spec;
-    world.store(|s| s.spec = spec);
+    world.update_store(|s| s.spec = spec);
     world.settle();
-    assert_eq!(world.seen.pods.len(), 2);
-    assert_eq!(world.seen.claims.len(), 3);
+    assert_eq!(world.observed.pods.len(), 2);
+    assert_eq!(world.observed.pvcs.len(), 3);
     assert!(
         world
-            .digest()
+            .snapshot()
             .iter()
             .all(|d| !d.contains("consumers-3") || d.starts_with("claim")),
         "{:?}",
-        world.digest()
+        world.snapshot()
     );
     let spec = store(&[("us-west", 2), ("us-east", 1)]).spec;
-    world.store(|s| s.spec = spec);
+    world.update_store(|s| s.spec = spec);
     world.settle();
-    assert_eq!(world.seen.pods.len(), 3, "scaling up reuses the retained PVC");
-    assert_eq!(world.seen.claims.len(), 3);
+    assert_eq!(world.observed.pods.len(), 3, "scaling up reuses the retained PVC");
+    assert_eq!(world.observed.pvcs.len(), 3);
 }
 
 #[test]
-fn nobody_is_retired_before_the_successor_is_there() {
+fn keeps_surplus_instance_until_replacement_is_ready() {
     let mut world = World::new(&[("us-west", 2)]);
     world.settle();
     // Move the second instance to us-east, which has no node.
-    world.seen.nodes.retain(|n| n.name != "e1");
+    world.observed.nodes.retain(|n| n.name != "e1");
     let spec = store(&[("us-west", 1), ("us-east", 1)]).spec;
-    world.store(|s| s.spec = spec);
+    world.update_store(|s| s.spec = spec);
     world.settle();
-    assert_eq!(world.seen.pods.len(), 2, "the standby stays until its replacement is ready");
-    world.seen.nodes.push(node("e2", "us-east", "a"));
+    assert_eq!(world.observed.pods.len(), 2, "the standby stays until its replacement is ready");
+    world.observed.nodes.push(node("e2", "us-east", "a"));
     world.settle();
-    let names: Vec<String> = world.seen.pods.iter().map(ResourceExt::name_any).collect();
+    let names: Vec<String> = world.observed.pods.iter().map(ResourceExt::name_any).collect();
     assert_eq!(names, ["consumers-1", "consumers-3"]);
 }
 
 #[test]
-fn a_primary_whose_region_is_not_asked_for_stays_in_its_store() {
+fn keeps_primary_in_unlisted_region_if_no_standby_can_take_over() {
     let mut world = World::new(&[("us-west", 2), ("us-east", 1)]);
-    world.seen.policy = Some(policy(&["us-west", "us-east"], &["us-west", "us-east"]));
+    world.observed.policy = Some(policy(&["us-west", "us-east"], &["us-west", "us-east"]));
     world.settle();
     // No instance in us-east may become the primary.
-    world.seen.policy = Some(policy(&["us-west"], &["us-west", "us-east"]));
+    world.observed.policy = Some(policy(&["us-west"], &["us-west", "us-east"]));
     let spec = store(&[("us-east", 2)]).spec;
-    world.store(|s| s.spec = spec);
-    world.seen.pods.retain(|p| p.name_any() != "consumers-1");
+    world.update_store(|s| s.spec = spec);
+    world.observed.pods.retain(|p| p.name_any() != "consumers-1");
     world.settle();
     assert!(
         world
-            .seen
+            .observed
             .pods
             .iter()
             .any(|p| p.name_any() == "consumers-1"),
         "the primary's pod is recreated"
     );
-    assert!(world.seen.secrets.contains_key("consumers-1-tls"));
+    assert!(world.observed.secret_uids.contains_key("consumers-1-tls"));
     let (status, _, message) = world.condition(conditions::READY);
     assert_eq!(status, "False");
     assert!(
@@ -391,26 +391,26 @@ fn a_primary_whose_region_is_not_asked_for_stays_in_its_store() {
 }
 
 #[test]
-fn a_primary_in_a_region_no_longer_permitted_for_one_is_said_and_not_made_again() {
+fn reports_primary_in_forbidden_region_and_does_not_recreate_it() {
     let mut world = World::new(&[("us-west", 1), ("us-east", 1)]);
     world.settle();
     // No instance is in a region that permits a primary any longer.
-    world.seen.policy = Some(policy(&["eu-central"], &["us-west", "us-east"]));
+    world.observed.policy = Some(policy(&["eu-central"], &["us-west", "us-east"]));
     world.settle();
     assert_eq!(world.condition(conditions::RESIDENT).0, "False");
-    let instances = world.seen.store.status.as_ref().unwrap().instances.clone();
-    let may: Vec<_> = instances.iter().map(|i| i.may_be_primary).collect();
+    let instances = world.observed.store.status.as_ref().unwrap().instances.clone();
+    let eligibility: Vec<_> = instances.iter().map(|i| i.may_be_primary).collect();
     assert_eq!(
-        may,
+        eligibility,
         [Some(true), Some(false)],
         "failover eligibility follows the previous policy"
     );
     assert_eq!(world.condition(conditions::AVAILABLE).0, "True");
-    world.seen.pods.retain(|p| p.name_any() != "consumers-1");
+    world.observed.pods.retain(|p| p.name_any() != "consumers-1");
     world.settle();
     assert!(
         world
-            .seen
+            .observed
             .pods
             .iter()
             .all(|p| p.name_any() != "consumers-1")
@@ -420,7 +420,7 @@ fn a_primary_in_a_region_no_longer_permitted_for_one_is_said_and_not_made_again(
 /// The reconciliation is interrupted right after the primary is recorded, and then its region loses
 /// all nodes.
 #[test]
-fn a_primary_on_record_that_was_never_made_is_not_made_where_none_may_be() {
+fn never_creates_recorded_primary_in_forbidden_region() {
     let mut world = World::new(&[("us-west", 1), ("us-east", 1)]);
     let plan = world.plan();
     for step in &plan.steps {
@@ -429,7 +429,7 @@ fn a_primary_on_record_that_was_never_made_is_not_made_where_none_may_be() {
             break;
         }
     }
-    world.seen.nodes.retain(|n| !n.name.starts_with('w'));
+    world.observed.nodes.retain(|n| !n.name.starts_with('w'));
     for _ in 0..5 {
         let plan = world.plan();
         for step in &plan.steps {
@@ -438,41 +438,41 @@ fn a_primary_on_record_that_was_never_made_is_not_made_where_none_may_be() {
         world.run_pods();
     }
     assert!(
-        world.seen.claims.is_empty() && world.seen.pods.is_empty(),
+        world.observed.pvcs.is_empty() && world.observed.pods.is_empty(),
         "{:?}",
-        world.digest()
+        world.snapshot()
     );
-    world.seen.nodes.push(node("w9", "us-west", "a"));
+    world.observed.nodes.push(node("w9", "us-west", "a"));
     world.settle();
-    let status = world.seen.store.status.clone().unwrap();
+    let status = world.observed.store.status.clone().unwrap();
     let primary = status.primary.unwrap();
-    let claim = world
-        .seen
-        .claims
+    let pvc = world
+        .observed
+        .pvcs
         .iter()
         .find(|c| c.name_any() == primary)
         .unwrap();
-    assert_eq!(claim.labels()[labels::REGION], "us-west");
+    assert_eq!(pvc.labels()[labels::REGION], "us-west");
 }
 
 #[test]
-fn a_bad_image_is_mended_though_another_pod_hangs_on_a_dead_node() {
-    let mut world = sample();
+fn replaces_bad_image_while_another_pod_is_stuck_terminating() {
+    let mut world = sample_world();
     world.settle();
-    world.store(|s| s.spec.postgres.image = "no:such".into());
+    world.update_store(|s| s.spec.postgres.image = "no:such".into());
     for _ in 0..2 {
         for step in world.plan().steps {
             world.execute(&step);
         }
     }
     let stuck = world
-        .seen
+        .observed
         .pods
         .iter_mut()
         .find(|p| p.name_any() == "consumers-3")
         .unwrap();
     stuck.metadata.deletion_timestamp = Some(Time(NOW));
-    world.store(|s| s.spec.postgres.image = "postgres:17".into());
+    world.update_store(|s| s.spec.postgres.image = "postgres:17".into());
     let steps = world.plan().steps;
     assert!(
         matches!(&steps[..], [Step::Delete { name, .. }] if name == "consumers-2"),
@@ -481,18 +481,18 @@ fn a_bad_image_is_mended_though_another_pod_hangs_on_a_dead_node() {
 }
 
 #[test]
-fn in_a_namespace_that_is_being_deleted_nothing_is_made_again() {
-    let mut world = sample();
+fn recreates_nothing_in_terminating_namespace() {
+    let mut world = sample_world();
     world.settle();
-    world.seen.namespace_ending = true;
-    world.seen.pods.clear();
+    world.observed.namespace_terminating = true;
+    world.observed.pods.clear();
     assert!(world.plan().steps.is_empty());
 }
 
 #[test]
-fn a_pause_leaves_everything_alone() {
-    let mut world = sample();
-    world.store(|s| {
+fn paused_store_plans_no_steps() {
+    let mut world = sample_world();
+    world.update_store(|s| {
         s.annotations_mut()
             .insert(labels::PAUSE.into(), "true".into());
     });
@@ -500,10 +500,10 @@ fn a_pause_leaves_everything_alone() {
 }
 
 #[test]
-fn a_service_changed_by_hand_is_mended_and_endpoints_are_not_touched() {
-    let mut world = sample();
+fn reverts_manual_service_changes_but_leaves_endpoints() {
+    let mut world = sample_world();
     world.settle();
-    for ((kind, _), object) in &mut world.seen.children {
+    for ((kind, _), object) in &mut world.observed.children {
         match kind {
             super::child_kinds::ChildKind::Service => {
                 object.data["spec"]["ports"][0]["port"] = json!(1);
@@ -532,14 +532,14 @@ fn a_service_changed_by_hand_is_mended_and_endpoints_are_not_touched() {
 }
 
 #[test]
-fn several_have_a_witness_and_what_it_holds_is_left_alone() {
+fn creates_witness_for_multiple_instances_and_preserves_its_data() {
     let witness = (
         super::child_kinds::ChildKind::ConfigMap,
         "consumers-witness".to_owned(),
     );
     let mut world = World::new(&[("us-west", 2)]);
     world.settle();
-    let object = world.seen.children.get_mut(&witness).unwrap();
+    let object = world.observed.children.get_mut(&witness).unwrap();
     assert_eq!(object.data.get("data"), None, "created without data");
     object.data["data"] = json!({ "register": "{}" });
     object.labels_mut().clear();
@@ -550,23 +550,23 @@ fn several_have_a_witness_and_what_it_holds_is_left_alone() {
     assert_eq!(update.data.get("data"), None);
     // With a third instance the witness stays, because it may vote until the instances remove it
     // from the configuration.
-    world.store(|s| s.spec.placement = store(&[("us-west", 2), ("us-east", 1)]).spec.placement);
+    world.update_store(|s| s.spec.placement = store(&[("us-west", 2), ("us-east", 1)]).spec.placement);
     world.settle();
-    assert!(world.seen.children.contains_key(&witness));
+    assert!(world.observed.children.contains_key(&witness));
     // Three instances also get a witness: after a scale-down to two, neither could continue without
     // the other.
-    for (shape, has) in [(vec![("us-west", 3)], true), (vec![("us-west", 1)], false)] {
-        let mut world = World::new(&shape);
+    for (placement, has_witness) in [(vec![("us-west", 3)], true), (vec![("us-west", 1)], false)] {
+        let mut world = World::new(&placement);
         world.settle();
-        assert_eq!(world.seen.children.contains_key(&witness), has);
+        assert_eq!(world.observed.children.contains_key(&witness), has_witness);
     }
 }
 
 #[test]
-fn pods_are_restricted_and_placed_by_the_stamp() {
-    let mut world = sample();
+fn pods_are_restricted_and_select_verified_region_label() {
+    let mut world = sample_world();
     world.settle();
-    for pod in &world.seen.pods {
+    for pod in &world.observed.pods {
         let spec = pod.spec.as_ref().unwrap();
         let security = spec.security_context.as_ref().unwrap();
         assert_eq!(security.run_as_non_root, Some(true));
@@ -608,38 +608,38 @@ proptest! {
     /// For any sequence of edits, no pod or PVC is created in a region that the current policy
     /// forbids, and the reconciliation converges.
     #[test]
-    fn nothing_is_ever_made_outside(
+    fn never_creates_pod_or_pvc_in_forbidden_region(
         edits in proptest::collection::vec((subset(), subset(), proptest::collection::vec((0..3usize, 1..3i32), 1..3), subset()), 1..4),
     ) {
-        let mut world = sample();
+        let mut world = sample_world();
         for (primary, standby, placement, usable) in edits {
-            world.seen.policy = Some(policy(&primary, &standby));
+            world.observed.policy = Some(policy(&primary, &standby));
             let placement: BTreeMap<&str, i32> = placement.into_iter().map(|(r, n)| (REGIONS[r], n)).collect();
             let placement: Vec<(&str, i32)> = placement.into_iter().collect();
             let spec = store(&placement).spec;
-            world.store(|s| s.spec = spec);
-            for node in &mut world.seen.nodes {
+            world.update_store(|s| s.spec = spec);
+            for node in &mut world.observed.nodes {
                 node.usable = usable.iter().any(|r| node.labels[labels::NODE_REGION] == *r);
             }
             let total: i32 = placement.iter().map(|(_, n)| n).sum();
             for _ in 0..30 {
                 let plan = world.plan();
                 for step in &plan.steps {
-                    if let Step::Create(Object::Pod | Object::Claim, value) = step {
+                    if let Step::Create(ObjectKind::Pod | ObjectKind::Claim, value) = step {
                         let region = value["metadata"]["labels"][labels::REGION].as_str().unwrap();
                         let permitted = if total > 1 { &standby } else { &primary };
                         prop_assert!(permitted.contains(&region), "{} in {}", step, region);
                         let affinity = value["spec"]["affinity"].to_string();
-                        let elsewhere = REGIONS.iter().filter(|r| **r != region).any(|r| affinity.contains(&format!("\"{r}\"")));
-                        prop_assert!(!elsewhere);
+                        let selects_other_region = REGIONS.iter().filter(|r| **r != region).any(|r| affinity.contains(&format!("\"{r}\"")));
+                        prop_assert!(!selects_other_region);
                     }
                     world.execute(step);
                 }
-                world.say(&plan);
+                world.write_status(&plan);
                 world.run_pods();
             }
-            let left = world.plan().steps;
-            prop_assert!(left.is_empty(), "{:?}", left.iter().map(ToString::to_string).collect::<Vec<_>>());
+            let remaining = world.plan().steps;
+            prop_assert!(remaining.is_empty(), "{:?}", remaining.iter().map(ToString::to_string).collect::<Vec<_>>());
         }
     }
 }
@@ -647,22 +647,22 @@ proptest! {
 /// The workflow's requests must be closed first. Until then, the store is reconciled as if it were
 /// not deleted.
 #[test]
-fn a_store_that_keeps_requests_serves_until_their_workflow_is_gone() {
-    let mut world = sample();
+fn deleted_store_keeps_serving_until_its_workflow_is_deleted() {
+    let mut world = sample_world();
     world.settle();
-    let before = world.digest();
-    world.store(|s| s.metadata.deletion_timestamp = Some(Time(NOW)));
-    world.seen.keeps = vec!["consumers".into()];
-    world.seen.pods.retain(|p| p.name_any() != "consumers-2");
+    let before = world.snapshot();
+    world.update_store(|s| s.metadata.deletion_timestamp = Some(Time(NOW)));
+    world.observed.blocking_workflows = vec!["consumers".into()];
+    world.observed.pods.retain(|p| p.name_any() != "consumers-2");
     world.settle();
-    assert_eq!(world.digest(), before);
+    assert_eq!(world.snapshot(), before);
     let (status, reason, message) = world.condition(conditions::READY);
     assert_eq!(
         (status.as_str(), reason.as_str()),
         ("False", reasons::REQUESTS_OPEN)
     );
     assert!(message.ends_with("delete RightsWorkflow consumers first"));
-    world.seen.keeps.clear();
+    world.observed.blocking_workflows.clear();
     let steps = world.plan().steps;
     assert!(matches!(steps.last(), Some(Step::RemoveFinalizer)));
 }

@@ -14,51 +14,51 @@ use jiff::{SignedDuration, Timestamp, Unit};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 
-use super::observe::Observed;
-use super::outside_copies::takes_writes;
-use super::validate::Lawful;
+use super::observe::ObservedState;
+use super::outside_copies::can_accept_writes;
+use super::validate::ValidatedSpec;
 use domicile_api::labels;
 
 /// The state of a residency violation, stored as an annotation on the instance's PVC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mark {
+pub enum ViolationMark {
     /// The instance has violated the policy since this time, but keeps running.
     Tolerated(Timestamp),
     /// The eviction of the instance started at this time.
-    Leaves(Timestamp),
+    Evicting(Timestamp),
 }
 
-impl Mark {
+impl ViolationMark {
     /// Reads the mark from the annotations of a PVC.
     #[must_use]
-    pub fn on(claim: &PersistentVolumeClaim) -> Option<Self> {
-        let at = |annotation: &str| claim.annotations().get(annotation)?.parse().ok();
-        at(labels::LEAVES_SINCE)
-            .map(Self::Leaves)
-            .or_else(|| at(labels::TOLERATED_SINCE).map(Self::Tolerated))
+    pub fn from_pvc(pvc: &PersistentVolumeClaim) -> Option<Self> {
+        let parse_timestamp = |annotation: &str| pvc.annotations().get(annotation)?.parse().ok();
+        parse_timestamp(labels::LEAVES_SINCE)
+            .map(Self::Evicting)
+            .or_else(|| parse_timestamp(labels::TOLERATED_SINCE).map(Self::Tolerated))
     }
 
     /// Returns the annotations that represent `mark`. A value of `None` means that the annotation
     /// must be removed.
     #[must_use]
     pub fn annotations(mark: Option<Self>) -> [(&'static str, Option<String>); 2] {
-        let (leaves, tolerated) = match mark {
-            Some(Self::Leaves(at)) => (Some(at), None),
+        let (evicting, tolerated) = match mark {
+            Some(Self::Evicting(at)) => (Some(at), None),
             Some(Self::Tolerated(at)) => (None, Some(at)),
             None => (None, None),
         };
-        let text = |at: Option<Timestamp>| at.map(|t| t.to_string());
+        let to_text = |at: Option<Timestamp>| at.map(|t| t.to_string());
         [
-            (labels::LEAVES_SINCE, text(leaves)),
-            (labels::TOLERATED_SINCE, text(tolerated)),
+            (labels::LEAVES_SINCE, to_text(evicting)),
+            (labels::TOLERATED_SINCE, to_text(tolerated)),
         ]
     }
 
     /// Returns whether the grace period has expired or the eviction has already started.
     #[must_use]
-    pub fn is_over(self, grace: SignedDuration, now: Timestamp) -> bool {
+    pub fn is_grace_expired(self, grace: SignedDuration, now: Timestamp) -> bool {
         match self {
-            Self::Leaves(_) => true,
+            Self::Evicting(_) => true,
             Self::Tolerated(since) => now.duration_since(since) >= grace,
         }
     }
@@ -66,109 +66,109 @@ impl Mark {
 
 /// The instances that keep running although they violate the residency policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Tolerated {
+pub struct ToleratedViolations {
     /// The violation message of each instance, by instance name.
-    copies: BTreeMap<String, String>,
+    instances: BTreeMap<String, String>,
     /// When the first grace period expires. `None` if the store could not accept writes without
     /// these instances.
-    until: Option<Timestamp>,
+    deadline: Option<Timestamp>,
 }
 
-impl Tolerated {
+impl ToleratedViolations {
     /// Selects the instances to tolerate among `candidates`, which have not moved but now violate
     /// the policy. Instances whose grace period has expired are added to `to_evict` instead.
-    pub(super) fn of(
-        observed: &Observed,
-        lawful: &Lawful,
+    pub(super) fn select(
+        observed: &ObservedState,
+        validated: &ValidatedSpec,
         primary: Option<&str>,
-        outside: &mut BTreeMap<String, String>,
-        stayed: BTreeMap<String, String>,
+        to_evict: &mut BTreeMap<String, String>,
+        candidates: BTreeMap<String, String>,
         now: Timestamp,
     ) -> Self {
-        let grace = observed.forbearance.grace;
-        let mark = |name: &str| {
-            let claim = observed.claims.iter().find(|c| c.name_any() == name);
-            claim.and_then(Mark::on)
+        let grace = observed.enforcement_limits.grace;
+        let mark_of = |name: &str| {
+            let pvc = observed.pvcs.iter().find(|c| c.name_any() == name);
+            pvc.and_then(ViolationMark::from_pvc)
         };
-        let spared = primary.is_some_and(|primary| {
-            let stays = |name: &str| !outside.contains_key(name) && !stayed.contains_key(name);
-            takes_writes(observed, lawful, primary, stays)
+        let writable_without = primary.is_some_and(|primary| {
+            let is_compliant = |name: &str| !to_evict.contains_key(name) && !candidates.contains_key(name);
+            can_accept_writes(observed, validated, primary, is_compliant)
         });
-        let mut copies = BTreeMap::new();
-        let mut until: Option<Timestamp> = None;
-        for (name, words) in stayed {
-            let end = match mark(&name) {
-                Some(Mark::Leaves(_)) => {
-                    outside.insert(name, words);
+        let mut instances = BTreeMap::new();
+        let mut deadline: Option<Timestamp> = None;
+        for (name, message) in candidates {
+            let expires_at = match mark_of(&name) {
+                Some(ViolationMark::Evicting(_)) => {
+                    to_evict.insert(name, message);
                     continue;
                 }
-                Some(Mark::Tolerated(since)) => since + grace,
+                Some(ViolationMark::Tolerated(since)) => since + grace,
                 None => now + grace,
             };
-            if spared && end <= now {
-                outside.insert(name, words);
+            if writable_without && expires_at <= now {
+                to_evict.insert(name, message);
                 continue;
             }
-            until = Some(until.map_or(end, |u| u.min(end)));
-            copies.insert(name, words);
+            deadline = Some(deadline.map_or(expires_at, |u| u.min(expires_at)));
+            instances.insert(name, message);
         }
         Self {
-            copies,
-            until: until.filter(|_| spared),
+            instances,
+            deadline: deadline.filter(|_| writable_without),
         }
     }
 
     /// Stops tolerating all instances and returns them.
     pub(super) fn take(&mut self) -> BTreeMap<String, String> {
-        std::mem::take(self).copies
+        std::mem::take(self).instances
     }
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.copies.is_empty()
+        self.instances.is_empty()
     }
 
     #[must_use]
     pub fn contains(&self, name: &str) -> bool {
-        self.copies.contains_key(name)
+        self.instances.contains_key(name)
     }
 
     pub fn names(&self) -> impl Iterator<Item = &String> {
-        self.copies.keys()
+        self.instances.keys()
     }
 
     /// Returns the violation message of each instance.
-    pub fn said(&self) -> impl Iterator<Item = &String> {
-        self.copies.values()
+    pub fn violations(&self) -> impl Iterator<Item = &String> {
+        self.instances.values()
     }
 
     /// Returns when the first grace period expires.
     #[must_use]
-    pub fn until(&self) -> Option<Timestamp> {
-        self.until
+    pub fn deadline(&self) -> Option<Timestamp> {
+        self.deadline
     }
 
     /// Returns status messages that explain where the instances are, why they keep running and for
     /// how long. `stop_command` is the command that stops them immediately.
     #[must_use]
-    pub fn words(&self, observed: &Observed, confirm: &str) -> Vec<String> {
-        let mut words: Vec<String> = self.said().cloned().collect();
-        if words.is_empty() {
-            return words;
+    pub fn status_messages(&self, observed: &ObservedState, stop_command: &str) -> Vec<String> {
+        let mut messages: Vec<String> = self.violations().cloned().collect();
+        if messages.is_empty() {
+            return messages;
         }
         let policy = &observed.store.spec.residency_policy_ref.name;
-        let how = match self.until {
-            Some(until) => format!(
+        let duration_note = match self.deadline {
+            Some(deadline) => format!(
                 "they keep running until {}",
-                until.round(Unit::Second).unwrap_or(until)
+                deadline.round(Unit::Second).unwrap_or(deadline)
             ),
             None => "they keep running because the store could not accept writes without them"
                 .to_owned(),
         };
-        words.push(format!(
-            "these instances have not moved, but violate the residency policy because the policy or a Region has changed; {how}. \
-             Correct ResidencyPolicy {policy}, its Regions or the store's placement. To stop the instances now, run: {confirm}"
+        messages.push(format!(
+            "these instances have not moved, but violate the residency policy because the policy or a Region has changed; {duration_note}. \
+             Correct ResidencyPolicy {policy}, its Regions or the store's placement. To stop the instances now, run: {stop_command}"
         ));
-        words
+        messages
     }
 }

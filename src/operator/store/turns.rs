@@ -13,41 +13,41 @@ const WINDOW: SignedDuration = SignedDuration::from_mins(15);
 
 /// Tracks when stores were recently stopped, by store UID.
 #[derive(Clone, Debug, Default)]
-pub struct Turns {
+pub struct StopLimiter {
     /// Stops that this process permitted.
     granted: BTreeMap<String, Timestamp>,
     /// Stops inferred from store statuses, which a previous operator process may have permitted.
-    seen: BTreeMap<String, Timestamp>,
+    observed: BTreeMap<String, Timestamp>,
 }
 
-impl Turns {
+impl StopLimiter {
     /// Returns whether a store may be stopped now, and if so counts it against the limit. A store
     /// that was already granted a stop within the window is always permitted.
     ///
     /// Within [`WINDOW`], at most `percent` of `store_count` stores (but at least one) are stopped,
     /// and the stops are spaced evenly across the window. A `percent` of 100 disables the limit.
-    pub fn take(&mut self, uid: &str, stores: usize, percent: u8, now: Timestamp) -> bool {
-        for all in [&mut self.granted, &mut self.seen] {
-            all.retain(|_, at| now.duration_since(*at) < WINDOW);
+    pub fn try_acquire(&mut self, uid: &str, store_count: usize, percent: u8, now: Timestamp) -> bool {
+        for stops in [&mut self.granted, &mut self.observed] {
+            stops.retain(|_, at| now.duration_since(*at) < WINDOW);
         }
         if self.granted.contains_key(uid) {
             return true;
         }
         let others: BTreeMap<&String, &Timestamp> = self
-            .seen
+            .observed
             .iter()
             .chain(&self.granted)
             .filter(|(other, _)| *other != uid)
             .collect();
-        let most = (stores * usize::from(percent) / 100).max(1);
-        let pace = WINDOW / i32::try_from(most).unwrap_or(i32::MAX);
+        let max_stops = (store_count * usize::from(percent) / 100).max(1);
+        let min_spacing = WINDOW / i32::try_from(max_stops).unwrap_or(i32::MAX);
         let last = others.values().max();
-        let free = percent >= 100
-            || (others.len() < most && last.is_none_or(|last| now.duration_since(**last) >= pace));
-        if free {
+        let allowed = percent >= 100
+            || (others.len() < max_stops && last.is_none_or(|last| now.duration_since(**last) >= min_spacing));
+        if allowed {
             self.grant(uid, now);
         }
-        free
+        allowed
     }
 
     /// Records a stop unconditionally, even if it exceeds the limit.
@@ -57,8 +57,8 @@ impl Turns {
 
     /// Records that a store is down with a residency violation. This counts against other stores,
     /// but does not grant the store itself a stop.
-    pub fn see(&mut self, uid: &str, at: Timestamp) {
-        self.seen.insert(uid.to_owned(), at);
+    pub fn record_observed(&mut self, uid: &str, at: Timestamp) {
+        self.observed.insert(uid.to_owned(), at);
     }
 }
 
@@ -68,40 +68,40 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn of_few_stores_one_is_stopped_within_a_quarter_of_an_hour() {
-        let mut turns = Turns::default();
+    fn small_cluster_allows_one_stop_per_window() {
+        let mut limiter = StopLimiter::default();
         let at = |minutes| Timestamp::UNIX_EPOCH + SignedDuration::from_mins(minutes);
-        assert!(turns.take("a", 3, 10, at(0)));
-        assert!(turns.take("a", 3, 10, at(1)), "a granted stop stays granted");
-        assert!(!turns.take("b", 3, 10, at(14)));
-        assert!(turns.take("b", 3, 10, at(15)));
-        assert!(turns.take("c", 3, 100, at(15)), "100 percent disables the limit");
-        turns.grant("d", at(16));
+        assert!(limiter.try_acquire("a", 3, 10, at(0)));
+        assert!(limiter.try_acquire("a", 3, 10, at(1)), "a granted stop stays granted");
+        assert!(!limiter.try_acquire("b", 3, 10, at(14)));
+        assert!(limiter.try_acquire("b", 3, 10, at(15)));
+        assert!(limiter.try_acquire("c", 3, 100, at(15)), "100 percent disables the limit");
+        limiter.grant("d", at(16));
         assert!(
-            !turns.take("e", 3, 10, at(30)),
+            !limiter.try_acquire("e", 3, 10, at(30)),
             "a manually confirmed stop counts against the limit"
         );
-        let mut next = Turns::default();
-        next.see("a", at(0));
-        assert!(!next.take("b", 3, 10, at(1)), "the previous operator process already stopped a store");
-        assert!(next.take("a", 3, 10, at(1)), "the store does not count against itself");
+        let mut restarted = StopLimiter::default();
+        restarted.record_observed("a", at(0));
+        assert!(!restarted.try_acquire("b", 3, 10, at(1)), "the previous operator process already stopped a store");
+        assert!(restarted.try_acquire("a", 3, 10, at(1)), "the store does not count against itself");
     }
 
     proptest! {
         /// For any sequence of requests, no window contains stops of more than 10% of the stores
         /// (or one store, if that is more).
         #[test]
-        fn no_quarter_of_an_hour_sees_more_than_a_tenth(
+        fn never_stops_more_than_ten_percent_per_window(
             stores in 1..200usize,
-            asked in proptest::collection::vec((0..200usize, 0..60i64), 1..300),
+            requests in proptest::collection::vec((0..200usize, 0..60i64), 1..300),
         ) {
-            let mut turns = Turns::default();
+            let mut limiter = StopLimiter::default();
             let mut now = Timestamp::UNIX_EPOCH;
             let mut stopped: BTreeMap<usize, Timestamp> = BTreeMap::new();
-            for (store, seconds) in asked {
+            for (store, seconds) in requests {
                 now += SignedDuration::from_secs(seconds);
                 stopped.retain(|_, at| now.duration_since(*at) < WINDOW);
-                if turns.take(&store.to_string(), stores, 10, now) {
+                if limiter.try_acquire(&store.to_string(), stores, 10, now) {
                     stopped.entry(store).or_insert(now);
                 }
                 prop_assert!(stopped.len() <= (stores / 10).max(1));

@@ -10,8 +10,8 @@
 use kube::ResourceExt;
 
 use super::elsewhere;
-use super::observe::{Observed, StorageClassSeen};
-use crate::common::policy_use::Subject;
+use super::observe::{ObservedState, ObservedStorageClass};
+use crate::common::policy_use::PolicyUsage;
 use domicile_api::conditions::reasons;
 use domicile_api::names;
 use domicile_api::residency_policy::Data;
@@ -22,11 +22,11 @@ pub use crate::common::policy_use::Problem;
 
 /// The part of a store's spec that the residency policy permits, and the problems with the rest.
 #[derive(Clone, Debug)]
-pub struct Lawful {
+pub struct ValidatedSpec {
     /// The effective permissions of the store's policy.
     pub permissions: Permissions,
     /// The desired number of instances in each permitted region.
-    pub wants: Vec<Want>,
+    pub placements: Vec<Want>,
     /// Validation problems. The operator creates nothing new while this is not empty.
     pub problems: Vec<Problem>,
 }
@@ -34,7 +34,7 @@ pub struct Lawful {
 /// Returns the data kind that every placement of a store must be permitted for: `Standby`, or
 /// `Primary` if the store has only one instance.
 #[must_use]
-pub fn data_of_instance(total: i32) -> Data {
+pub fn instance_data_kind(total: i32) -> Data {
     if total > 1 {
         Data::Standby
     } else {
@@ -46,43 +46,43 @@ pub fn data_of_instance(total: i32) -> Data {
 ///
 /// Returns an error only if no validation is possible, for example because the policy does not
 /// exist. All other problems are listed in the result.
-pub fn validate(observed: &Observed) -> Result<Lawful, Problem> {
-    if let Some(words) = &observed.not_here {
+pub fn validate(observed: &ObservedState) -> Result<ValidatedSpec, Problem> {
+    if let Some(message) = &observed.cluster_mismatch {
         return Err(Problem {
             reason: reasons::INVALID,
-            message: words.clone(),
+            message: message.clone(),
         });
     }
     let spec = &observed.store.spec;
     let name = &spec.residency_policy_ref.name;
     let namespace = observed.store.namespace().unwrap_or_default();
-    let law = Subject {
+    let resolved = PolicyUsage {
         policy_name: name,
         policy: observed.policy.as_deref(),
-        ceiling: observed.ceiling.as_deref(),
+        namespace_policy: observed.namespace_policy.as_deref(),
         namespace: &namespace,
         namespace_labels: &observed.namespace_labels,
         regions: &observed.regions,
     }
-    .law()?;
-    let own = law.own;
+    .resolve()?;
+    let own_permissions = resolved.policy_permissions;
     let total = spec.instances_everywhere();
-    let data = data_of_instance(total);
-    let mut lawful = Lawful {
-        wants: Vec::new(),
-        problems: law.beyond.into_iter().collect(),
-        permissions: law.permissions,
+    let data = instance_data_kind(total);
+    let mut validated = ValidatedSpec {
+        placements: Vec::new(),
+        problems: resolved.exceeds_namespace_policy.into_iter().collect(),
+        permissions: resolved.permissions,
     };
     for placement in spec.placement() {
-        match own.check(data, &placement.region) {
+        match own_permissions.check(data, &placement.region) {
             // Only the namespace's policy forbids this region, which was already reported above.
-            Ok(()) if !lawful.permissions.permits(data, &placement.region) => continue,
-            Ok(()) => lawful.wants.push(Want {
+            Ok(()) if !validated.permissions.permits(data, &placement.region) => continue,
+            Ok(()) => validated.placements.push(Want {
                 region: placement.region.clone(),
                 instances: u32::try_from(placement.instances).unwrap_or(0),
             }),
             Err(refusal) => {
-                lawful.problems.push(Problem {
+                validated.problems.push(Problem {
                     reason: reasons::REGION_NOT_PERMITTED,
                     message: refusal.to_string(),
                 });
@@ -94,7 +94,7 @@ pub fn validate(observed: &Observed) -> Result<Lawful, Problem> {
             .iter()
             .any(|r| r.name_any() == placement.region)
         {
-            lawful.problems.push(Problem {
+            validated.problems.push(Problem {
                 reason: reasons::REGION_NOT_FOUND,
                 message: format!(
                     "Region {} does not exist: create it, or correct the store's placement",
@@ -104,14 +104,14 @@ pub fn validate(observed: &Observed) -> Result<Lawful, Problem> {
         }
     }
     // In a multi-cluster store, only the bootstrap cluster needs a region that permits a primary.
-    if elsewhere::founder(&observed.store).is_none()
+    if elsewhere::remote_bootstrap_primary(&observed.store).is_none()
         && !spec
             .placement()
             .iter()
-            .any(|p| own.permits(Data::Primary, &p.region))
+            .any(|p| own_permissions.permits(Data::Primary, &p.region))
     {
-        let permitted: Vec<&str> = own.regions(Data::Primary).collect();
-        lawful.problems.push(Problem {
+        let permitted: Vec<&str> = own_permissions.regions(Data::Primary).collect();
+        validated.problems.push(Problem {
             reason: reasons::REGION_NOT_PERMITTED,
             message: format!(
                 "ResidencyPolicy {name} does not permit a primary in any region of the store's placement; permitted for Primary: {}",
@@ -119,22 +119,22 @@ pub fn validate(observed: &Observed) -> Result<Lawful, Problem> {
             ),
         });
     }
-    lawful
+    validated
         .problems
-        .extend(storage_class(observed, &lawful.permissions, data));
-    lawful.problems.extend(clusters(observed));
+        .extend(check_storage_class(observed, &validated.permissions, data));
+    validated.problems.extend(check_multi_cluster(observed));
     let witness = observed.witness.as_ref().and_then(|w| w.as_ref().err());
-    lawful.problems.extend(witness.cloned());
-    let unusable = observed.unusable_password.iter().filter(|u| !u.goes_on);
-    lawful.problems.extend(unusable.map(|u| Problem {
+    validated.problems.extend(witness.cloned());
+    let unusable = observed.unusable_password.iter().filter(|u| !u.has_fallback);
+    validated.problems.extend(unusable.map(|u| Problem {
         reason: reasons::PASSWORD_UNUSABLE,
-        message: u.words.clone(),
+        message: u.message.clone(),
     }));
-    Ok(lawful)
+    Ok(validated)
 }
 
 /// Checks that existing PVCs and the CA are consistent with the store's multi-cluster settings.
-fn clusters(observed: &Observed) -> Option<Problem> {
+fn check_multi_cluster(observed: &ObservedState) -> Option<Problem> {
     let store = &observed.store;
     let problem = |message: String| {
         Some(Problem {
@@ -143,21 +143,21 @@ fn clusters(observed: &Observed) -> Option<Problem> {
         })
     };
     let name = store.name_any();
-    let numbered = observed.claims.iter().map(ResourceExt::name_any);
-    let mut foreign = numbered.filter(|claim| {
-        names::slot(&name, claim).is_some() && elsewhere::is_elsewhere(store, claim)
+    let pvc_names = observed.pvcs.iter().map(ResourceExt::name_any);
+    let mut foreign = pvc_names.filter(|pvc| {
+        names::slot(&name, pvc).is_some() && elsewhere::is_remote(store, pvc)
     });
-    if let Some(claim) = foreign.next() {
+    if let Some(pvc) = foreign.next() {
         return problem(format!(
-            "PVC {claim} exists in this cluster, but spec.clusters[].firstInstance assigns the instance number in the PVC's name to \
+            "PVC {pvc} exists in this cluster, but spec.clusters[].firstInstance assigns the instance number in the PVC's name to \
              another cluster. The cluster in which the store first ran must have firstInstance 1. Correct spec.clusters, or delete the \
              PVC if its data is not needed"
         ));
     }
-    let active = observed.authorities.as_ref().map(|a| &a.active.id);
-    match observed.shared.as_ref()? {
-        Err(words) => problem(words.clone()),
-        Ok(shared) if active.is_some_and(|active| *active != shared.authority) => problem(format!(
+    let active = observed.cas.as_ref().map(|a| &a.active.id);
+    match observed.shared_secret.as_ref()? {
+        Err(message) => problem(message.clone()),
+        Ok(shared) if active.is_some_and(|active| *active != shared.ca_id) => problem(format!(
             "the Secret named in spec.sharedSecretRef contains a different CA than store {name} already uses: generate the Secret \
              with `kubectl domicile shared-secret {name}` in the cluster in which the store first ran"
         )),
@@ -166,24 +166,24 @@ fn clusters(observed: &Observed) -> Option<Problem> {
 }
 
 /// Checks that the StorageClass for new volumes exists and stays within the permitted regions.
-fn storage_class(observed: &Observed, permissions: &Permissions, data: Data) -> Option<Problem> {
+fn check_storage_class(observed: &ObservedState, permissions: &Permissions, data: Data) -> Option<Problem> {
     let (reason, message) = match &observed.storage_class {
-        StorageClassSeen::NotNeeded => return None,
-        StorageClassSeen::Missing(Some(name)) => (
+        ObservedStorageClass::NotNeeded => return None,
+        ObservedStorageClass::Missing(Some(name)) => (
             reasons::STORAGE_CLASS_NOT_FOUND,
             format!(
                 "StorageClass {name} does not exist: create it, or correct spec.storage.storageClassName"
             ),
         ),
-        StorageClassSeen::Missing(None) => (
+        ObservedStorageClass::Missing(None) => (
             reasons::STORAGE_CLASS_NOT_FOUND,
             "the cluster has no default StorageClass: set spec.storage.storageClassName, or mark a StorageClass as the default".to_owned(),
         ),
-        StorageClassSeen::Found(class) => {
+        ObservedStorageClass::Found(class) => {
             let regions = observed.regions.iter().map(AsRef::as_ref);
             let permitted = |region: &str| permissions.permits(data, region);
-            let wrong = volumes::check(class, permitted, &observed.nodes, regions).err()?;
-            (reasons::STORAGE_CLASS_NOT_PERMITTED, wrong)
+            let violation = volumes::check(class, permitted, &observed.nodes, regions).err()?;
+            (reasons::STORAGE_CLASS_NOT_PERMITTED, violation)
         }
     };
     Some(Problem { reason, message })

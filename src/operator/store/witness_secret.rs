@@ -10,8 +10,8 @@ use kube::ResourceExt;
 
 use super::validate::Problem;
 use crate::backup::credentials;
-use crate::backup::location::look::place_in;
-use crate::backup::store::secret::{Files, files};
+use crate::backup::location::look::s3_folder;
+use crate::backup::store::secret::{SecretFiles, bucket_files};
 use crate::common::context::Context;
 use domicile_api::{PrivacyDataStore, names};
 use domicile_backup::layout::store_folder;
@@ -20,15 +20,15 @@ use domicile_backup::layout::store_folder;
 ///
 /// The outer error is a failed API request. The inner error is a problem that an administrator must
 /// fix.
-pub async fn wanted(
+pub async fn desired_content(
     ctx: &Context,
     store: &PrivacyDataStore,
-) -> anyhow::Result<Option<Result<Files, Problem>>> {
+) -> anyhow::Result<Option<Result<SecretFiles, Problem>>> {
     let Some(witness) = &store.spec.witness else {
         return Ok(None);
     };
     let (s3, namespace) = (&witness.s3, store.namespace().unwrap_or_default());
-    let credentials = match credentials::read(&ctx.client, &namespace, s3).await? {
+    let credentials = match credentials::read_credentials(&ctx.client, &namespace, s3).await? {
         Ok(credentials) => credentials,
         Err(mut problem) => {
             problem.message = problem.message.replace("spec.s3.", "spec.witness.s3.");
@@ -37,8 +37,8 @@ pub async fn wanted(
     };
     // The directory is shared by all clusters, so it cannot include the store's UID, which differs
     // in each.
-    let place = place_in(s3, &store_folder(None, &namespace, &store.name_any()));
-    Ok(Some(Ok(files(&place, &credentials)?)))
+    let location = s3_folder(s3, &store_folder(None, &namespace, &store.name_any()));
+    Ok(Some(Ok(bucket_files(&location, &credentials)?)))
 }
 
 /// Returns whether the Secret has the desired content. `None` and errors are as for
@@ -49,13 +49,13 @@ pub async fn observe(
     secrets: &[Secret],
 ) -> anyhow::Result<Option<Result<bool, Problem>>> {
     let name = names::witness(&store.name_any());
-    let found = secrets.iter().find(|secret| secret.name_any() == name);
-    let held: BTreeMap<String, Vec<u8>> = found
+    let existing = secrets.iter().find(|secret| secret.name_any() == name);
+    let actual: BTreeMap<String, Vec<u8>> = existing
         .and_then(|secret| secret.data.clone())
         .into_iter()
         .flatten()
         .map(|(key, value)| (key, value.0))
         .collect();
-    let wanted = wanted(ctx, store).await?;
-    Ok(wanted.map(|wanted| wanted.map(|files| files == held)))
+    let desired = desired_content(ctx, store).await?;
+    Ok(desired.map(|desired| desired.map(|files| files == actual)))
 }

@@ -16,10 +16,10 @@ use std::collections::BTreeSet;
 
 use super::build;
 use super::key_material;
-use super::step::{Accepted, Asker, Object, Step, WantedCertificate};
-use crate::common::certificates::{self, Pair};
-use crate::common::context::{Context, bounded};
-use crate::common::owned_objects::{self, ApplyError, OwnedObjects, already_exists, is_not_found};
+use super::step::{AcceptedKeyLoss, Frontend, ObjectKind, Step, DesiredCertificate};
+use crate::common::certificates::{self, CertKeyPair};
+use crate::common::context::{Context, call_api};
+use crate::common::owned_objects::{self, ApplyError, OwnedObjects, is_already_exists, is_not_found};
 use domicile_api::names::rights as names;
 use domicile_api::privacy_data_store::RightsAccess;
 use domicile_api::{GROUP, PrivacyDataStore, RightsWorkflow, VERSION, labels};
@@ -34,28 +34,28 @@ pub async fn apply(
     workflow: &RightsWorkflow,
     steps: &[Step],
 ) -> Result<(), ApplyError> {
-    let writer = Writer {
+    let applier = StepApplier {
         workflow,
-        owned: OwnedObjects::of(ctx, workflow, "workflow", labels::WORKFLOW),
+        owned: OwnedObjects::new(ctx, workflow, "workflow", labels::WORKFLOW),
     };
     for step in steps {
-        let (name, namespace) = (writer.owned.name(), writer.owned.namespace());
+        let (name, namespace) = (applier.owned.name(), applier.owned.namespace());
         tracing::info!(workflow = name, namespace, step = %step, "applying a reconciliation step");
-        writer
-            .run(step)
+        applier
+            .apply_step(step)
             .await
             .map_err(|source| ApplyError::new(step.to_string(), source))?;
     }
     Ok(())
 }
 
-struct Writer<'a> {
+struct StepApplier<'a> {
     workflow: &'a RightsWorkflow,
     owned: OwnedObjects<'a>,
 }
 
-impl Writer<'_> {
-    async fn run(&self, step: &Step) -> anyhow::Result<()> {
+impl StepApplier<'_> {
+    async fn apply_step(&self, step: &Step) -> anyhow::Result<()> {
         let owned = &self.owned;
         match step {
             Step::AddFinalizer => {
@@ -64,53 +64,53 @@ impl Writer<'_> {
                     .await
             }
             Step::RemoveFinalizer => owned.remove_finalizer(labels::RIGHTS_FINALIZER).await,
-            Step::GrantAccess { store, uid, access } => self.say(store, uid, Some(access)).await,
-            Step::WithdrawAccess { store, uid } => self.say(store, uid, None).await,
+            Step::GrantAccess { store, uid, access } => self.patch_store_access(store, uid, Some(access)).await,
+            Step::WithdrawAccess { store, uid } => self.patch_store_access(store, uid, None).await,
             Step::CreateKeys { epochs, accepted } => {
                 self.create_keys(epochs, accepted.as_ref()).await
             }
-            Step::MendKeys {
+            Step::ReplaceLostKeys {
                 damaged,
                 epochs,
                 accepted,
                 version,
             } => {
-                self.change_keys(version, |secret| {
-                    key_material::mend(secret, damaged, epochs, accepted);
+                self.update_keys(version, |secret| {
+                    key_material::replace_lost_keys(secret, damaged, epochs, accepted);
                 })
                 .await
             }
-            Step::AddEpochs { epochs, version } => {
-                self.change_keys(version, |secret| key_material::add(secret, epochs))
+            Step::AddDailyKeys { epochs, version } => {
+                self.update_keys(version, |secret| key_material::add_daily_keys(secret, epochs))
                     .await
             }
-            Step::DestroyEpochs { epochs, version } => {
-                self.change_keys(version, |secret| key_material::destroy(secret, epochs))
+            Step::DestroyDailyKeys { epochs, version } => {
+                self.update_keys(version, |secret| key_material::destroy_daily_keys(secret, epochs))
                     .await
             }
             Step::RenewCookieKeys { epochs } => self.renew_cookie_keys(epochs).await,
-            Step::IssueCertificate(wanted) => self.issue(wanted).await,
-            Step::Entrust(wanted) => self.entrust(wanted).await,
+            Step::IssueCertificate(desired) => self.issue_certificate(desired).await,
+            Step::UpdateCaBundle(desired) => self.update_ca_bundle(desired).await,
             Step::Create(kind, value) => owned.create(&kind.resource(), value).await,
             Step::Update(kind, object) => owned.update(&kind.resource(), object).await,
             Step::Delete { object, name, uid } => {
                 let resource = match object {
-                    Object::Secret => ApiResource::erase::<Secret>(&()),
-                    Object::Child(kind) => kind.resource(),
+                    ObjectKind::Secret => ApiResource::erase::<Secret>(&()),
+                    ObjectKind::Child(kind) => kind.resource(),
                 };
                 owned.delete(&resource, name, uid).await
             }
             Step::Fence { name, uid } => owned.fence(name, uid).await,
-            Step::Bind(asker) => self.bind(*asker).await,
-            Step::Unbind { asker, uid } => {
+            Step::CreateBinding(component) => self.create_binding(*component).await,
+            Step::DeleteBinding { component, uid } => {
                 let resource = ApiResource::erase::<ClusterRoleBinding>(&());
                 let api: Api<DynamicObject> = Api::all_with(owned.ctx.client.clone(), &resource);
-                let binding = asker.binding(owned.namespace(), owned.name());
+                let binding = component.binding_name(owned.namespace(), owned.name());
                 owned_objects::delete(&api, &binding, uid).await
             }
             Step::RemoveAnnotation { name, value } => owned.remove_annotation(name, value).await,
-            Step::Tell { reason, note } => {
-                owned.tell(reason, true, note).await;
+            Step::EmitEvent { reason, note } => {
+                owned.emit_event(reason, true, note).await;
                 Ok(())
             }
         }
@@ -120,7 +120,7 @@ impl Writer<'_> {
     ///
     /// Each workflow uses its own field manager, so that its entry is removed as a whole without
     /// affecting the rest of the status.
-    async fn say(
+    async fn patch_store_access(
         &self,
         store: &str,
         uid: &str,
@@ -140,12 +140,12 @@ impl Writer<'_> {
             patch["status"] = json!({ "rights": [access] });
         }
         let params = PatchParams::apply(&names::field_manager(owned.name())).force();
-        let done = bounded(
+        let result = call_api(
             "update the status of the store",
             stores.patch_status(store, &params, &Patch::Apply(patch)),
         )
         .await;
-        match done {
+        match result {
             // The store was deleted, so there is nothing to withdraw.
             Err(error) if access.is_none() && is_not_found(&error) => Ok(()),
             Err(error) => Err(error),
@@ -158,14 +158,14 @@ impl Writer<'_> {
     async fn create_keys(
         &self,
         epochs: &BTreeSet<Date>,
-        accepted: Option<&Accepted>,
+        accepted: Option<&AcceptedKeyLoss>,
     ) -> anyhow::Result<()> {
         let name = names::keys(self.owned.name());
-        let mut metadata = build::metadata_of_kept(self.workflow, &name);
+        let mut metadata = build::retained_metadata(self.workflow, &name);
         if let Some(accepted) = accepted {
-            metadata["annotations"] = json!(key_material::annotations(accepted));
+            metadata["annotations"] = json!(key_material::loss_annotations(accepted));
         }
-        let data = key_material::of(epochs);
+        let data = key_material::generate(epochs);
         let value = json!({ "apiVersion": "v1", "kind": "Secret", "metadata": metadata, "type": "Opaque", "data": data });
         self.owned
             .create(&ApiResource::erase::<Secret>(&()), &value)
@@ -173,26 +173,26 @@ impl Writer<'_> {
     }
 
     /// Updates the keys Secret, provided that its resource version is still `version`.
-    async fn change_keys(
+    async fn update_keys(
         &self,
         version: &str,
         change: impl FnOnce(&mut Secret),
     ) -> anyhow::Result<()> {
         let name = names::keys(self.owned.name());
         let secrets = self.owned.secrets();
-        let mut secret = bounded(
+        let mut secret = call_api(
             "get the Secret with the workflow's encryption keys",
             secrets.get(&name),
         )
         .await?;
         self.owned
-            .must_own("Secret", &name, secret.labels(), secret.owner_references())?;
+            .check_ownership("Secret", &name, secret.labels(), secret.owner_references())?;
         ensure!(
             secret.resource_version().as_deref() == Some(version),
             "Secret {name} was modified concurrently"
         );
         change(&mut secret);
-        bounded(
+        call_api(
             "update the Secret with the workflow's encryption keys",
             // The object carries its resource version, which makes the replacement conditional.
             secrets.replace(&name, &PostParams::default(), &secret),
@@ -204,12 +204,12 @@ impl Writer<'_> {
     async fn renew_cookie_keys(&self, epochs: &BTreeSet<Date>) -> anyhow::Result<()> {
         let name = names::desk_cookie_keys(self.owned.name());
         let secrets = self.owned.secrets();
-        let found = bounded(
+        let existing = call_api(
             "get the Secret with the desk's cookie keys",
             secrets.get_opt(&name),
         )
         .await?;
-        let keys = key_material::renewed(found.and_then(|s| s.data), epochs);
+        let keys = key_material::rotate(existing.and_then(|s| s.data), epochs);
         let keys = keys.into_iter().map(|(name, key)| (name, key.0));
         let metadata = build::metadata(self.workflow, &name, Some(build::DESK));
         self.owned.put_secret(metadata, keys).await?;
@@ -218,31 +218,31 @@ impl Writer<'_> {
 
     // Certificates
 
-    async fn issue(&self, wanted: &WantedCertificate) -> anyhow::Result<()> {
-        let signers = self.signers(&wanted.store).await?;
-        let signer = certificates::pair(&signers, certificates::keys::ACTIVE)?;
-        let pair = certificates::issue_for(
-            wanted.purpose,
+    async fn issue_certificate(&self, desired: &DesiredCertificate) -> anyhow::Result<()> {
+        let ca_secret = self.get_ca_secret(&desired.store).await?;
+        let signer = certificates::read_cert_key_pair(&ca_secret, certificates::keys::ACTIVE)?;
+        let pair = certificates::issue_certificate(
+            desired.purpose,
             &signer,
-            &wanted.common_name,
-            &wanted.names,
+            &desired.common_name,
+            &desired.dns_names,
             Timestamp::now(),
         )?;
-        self.put(wanted, certificates::bundle(&signers), pair).await
+        self.write_certificate_secret(desired, certificates::ca_bundle(&ca_secret), pair).await
     }
 
     /// Updates the CA bundle in a certificate Secret and keeps the existing certificate and key.
-    async fn entrust(&self, wanted: &WantedCertificate) -> anyhow::Result<()> {
-        let bundle = certificates::bundle(&self.signers(&wanted.store).await?);
+    async fn update_ca_bundle(&self, desired: &DesiredCertificate) -> anyhow::Result<()> {
+        let bundle = certificates::ca_bundle(&self.get_ca_secret(&desired.store).await?);
         let secrets = self.owned.secrets();
-        let secret = bounded("get the certificate Secret", secrets.get(&wanted.secret)).await?;
-        let pair = certificates::pair(&secret, ("tls.crt", "tls.key"))?;
-        self.put(wanted, bundle, pair).await
+        let secret = call_api("get the certificate Secret", secrets.get(&desired.secret)).await?;
+        let pair = certificates::read_cert_key_pair(&secret, ("tls.crt", "tls.key"))?;
+        self.write_certificate_secret(desired, bundle, pair).await
     }
 
-    async fn signers(&self, store: &str) -> anyhow::Result<Secret> {
+    async fn get_ca_secret(&self, store: &str) -> anyhow::Result<Secret> {
         let name = domicile_api::names::ca_secret(store);
-        bounded(
+        call_api(
             "get the store's CA Secret",
             self.owned.secrets().get_opt(&name),
         )
@@ -250,18 +250,18 @@ impl Writer<'_> {
         .with_context(|| format!("CA Secret {name} of store {store} does not exist"))
     }
 
-    async fn put(
+    async fn write_certificate_secret(
         &self,
-        wanted: &WantedCertificate,
+        desired: &DesiredCertificate,
         bundle: String,
-        pair: Pair,
+        pair: CertKeyPair,
     ) -> anyhow::Result<()> {
         let content = [
             ("ca.crt", bundle),
             ("tls.crt", pair.certificate),
             ("tls.key", pair.key),
         ];
-        let metadata = build::metadata(self.workflow, &wanted.secret, None);
+        let metadata = build::metadata(self.workflow, &desired.secret, None);
         let content = content.map(|(k, v)| (k.to_owned(), v.into_bytes()));
         self.owned.put_secret(metadata, content).await?;
         Ok(())
@@ -269,10 +269,10 @@ impl Writer<'_> {
 
     // RBAC for authenticating and authorizing users
 
-    async fn bind(&self, asker: Asker) -> anyhow::Result<()> {
+    async fn create_binding(&self, component: Frontend) -> anyhow::Result<()> {
         let (name, namespace) = (self.owned.name(), self.owned.namespace());
-        let mut metadata = json!({ "name": asker.binding(namespace, name) });
-        metadata["labels"] = json!(build::labels_of(name, Some(asker.component())));
+        let mut metadata = json!({ "name": component.binding_name(namespace, name) });
+        metadata["labels"] = json!(build::workflow_labels(name, Some(component.label_value())));
         // A namespaced object cannot own a cluster-scoped one, so the finalizer deletes the
         // binding.
         let value: Value = json!({
@@ -282,7 +282,7 @@ impl Writer<'_> {
                 "apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": names::GATEWAY_CLUSTER_ROLE,
             },
             "subjects": [{
-                "kind": "ServiceAccount", "name": asker.account(name), "namespace": namespace,
+                "kind": "ServiceAccount", "name": component.service_account_name(name), "namespace": namespace,
             }],
         });
         let binding: ClusterRoleBinding = serde_json::from_value(value)?;
@@ -291,7 +291,7 @@ impl Writer<'_> {
             field_manager: Some(domicile_api::names::OPERATOR_FIELD_MANAGER.to_owned()),
             ..Default::default()
         };
-        match bounded(
+        match call_api(
             "create the ClusterRoleBinding",
             api.create(&params, &binding),
         )
@@ -299,7 +299,7 @@ impl Writer<'_> {
         {
             // If a concurrent reconciliation just created the binding, the next one verifies its
             // subjects.
-            Err(error) if !already_exists(&error) => Err(error),
+            Err(error) if !is_already_exists(&error) => Err(error),
             _ => Ok(()),
         }
     }

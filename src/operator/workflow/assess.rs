@@ -12,15 +12,15 @@ use kube::ResourceExt;
 use super::build::{DESK, GATEWAY, WORKER};
 use super::child_kinds::ChildKind;
 use super::desk;
-use super::observe::Observed;
-use super::plan::Obstacles;
+use super::observe::ObservedState;
+use super::plan::PlanFindings;
 use super::rules;
-use super::tally::{Tally, TallyReading};
-use super::targets::{self, Hindrance};
-use super::validate::Lawful;
+use super::tally::{LedgerSummary, LedgerState};
+use super::targets::{self, TargetIssue};
+use super::validate::ValidatedSpec;
 use super::workers;
-use crate::common::pods::{container_trouble, pod_ready, unscheduled};
-use crate::common::policy_use::{Problem, sum_up};
+use crate::common::pods::{container_error, is_pod_ready, unschedulable_reason};
+use crate::common::policy_use::{Problem, summarize_problems};
 use crate::common::progress::Progress;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::labels;
@@ -29,35 +29,35 @@ use domicile_api::rights_workflow::{Backlog, PoolStatus, Scaling};
 
 /// The desired status, without transition times.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Draft {
+pub struct StatusDraft {
     /// The conditions, in display order.
-    pub verdicts: Vec<ConditionDraft>,
+    pub conditions: Vec<ConditionDraft>,
     /// The worker pool of each region.
     pub pools: Vec<PoolStatus>,
     /// The backlog as of the last successful ledger read.
     pub backlog: Option<Backlog>,
 }
 
-fn draft(
-    observed: &Observed,
+fn build_draft(
+    observed: &ObservedState,
     progress: Progress,
     (reason, message): (&'static str, String),
     resident: ConditionDraft,
-) -> Draft {
-    let mut verdicts = progress.conditions(reason, &message).to_vec();
-    verdicts.push(resident);
-    verdicts.push(targets::verdict(&targets::hindrances(observed)));
-    verdicts.push(rules::verdict(observed));
-    verdicts.extend(of_ledger(observed));
-    verdicts.push(workers::scaled(observed));
-    Draft {
-        verdicts,
-        pools: workers::pools(observed, |region| ready(observed, WORKER, Some(region))),
-        backlog: backlog(observed),
+) -> StatusDraft {
+    let mut drafts = progress.conditions(reason, &message).to_vec();
+    drafts.push(resident);
+    drafts.push(targets::targets_ready_condition(&targets::collect_issues(observed)));
+    drafts.push(rules::rules_complete_condition(observed));
+    drafts.extend(ledger_conditions(observed));
+    drafts.push(workers::scaled_condition(observed));
+    StatusDraft {
+        conditions: drafts,
+        pools: workers::pool_statuses(observed, |region| count_ready_pods(observed, WORKER, Some(region))),
+        backlog: backlog_status(observed),
     }
 }
 
-fn unchecked() -> ConditionDraft {
+fn residency_unchecked() -> ConditionDraft {
     ConditionDraft::unknown(
         conditions::RESIDENT,
         reasons::UNKNOWN,
@@ -68,100 +68,100 @@ fn unchecked() -> ConditionDraft {
 /// Returns the status of a workflow that is not being reconciled because it is paused or being
 /// deleted.
 #[must_use]
-pub fn resting(observed: &Observed, words: (&'static str, String), reconciling: bool) -> Draft {
-    draft(
+pub fn on_hold(observed: &ObservedState, reason_and_message: (&'static str, String), reconciling: bool) -> StatusDraft {
+    build_draft(
         observed,
         if reconciling {
             Progress::Reconciling
         } else {
-            Progress::Resting
+            Progress::Idle
         },
-        words,
-        unchecked(),
+        reason_and_message,
+        residency_unchecked(),
     )
 }
 
 /// Returns the status of a workflow that cannot progress until an administrator fixes `problems`.
 #[must_use]
-pub fn stalled(observed: &Observed, problems: &[Problem]) -> Draft {
-    draft(observed, Progress::Stalled, sum_up(problems), unchecked())
+pub fn stalled(observed: &ObservedState, problems: &[Problem]) -> StatusDraft {
+    build_draft(observed, Progress::Stalled, summarize_problems(problems), residency_unchecked())
 }
 
 /// Returns the status of a workflow whose namespace is terminating while requests may be open.
 #[must_use]
-pub fn held(observed: &Observed) -> Draft {
-    draft(observed, Progress::Stalled, closing(observed), unchecked())
+pub fn deletion_blocked(observed: &ObservedState) -> StatusDraft {
+    build_draft(observed, Progress::Stalled, deletion_message(observed), residency_unchecked())
 }
 
 /// Returns the reason and message that explain what the deletion of the workflow is waiting for.
-fn closing(observed: &Observed) -> (&'static str, String) {
-    let how = format!(
+fn deletion_message(observed: &ObservedState) -> (&'static str, String) {
+    let remedy = format!(
         "The deletion cannot be canceled. To keep the workflow, finish the deletion by setting the annotation {}: \"true\", then \
          apply the workflow again. Open requests remain unanswered until you apply it again",
         labels::ABANDON_REQUESTS
     );
-    let tally = observed.reading.tally();
-    let what = if tally.is_some_and(|t| t.open > 0) {
+    let summary = observed.ledger.summary();
+    let waiting_for = if summary.is_some_and(|t| t.open > 0) {
         "waiting for its open requests to finish (status.backlog.open). The gateway rejects new requests, but still accepts actions \
          on requests that need a manual decision"
-    } else if matches!(observed.reading, TallyReading::Known(_)) {
+    } else if matches!(observed.ledger, LedgerState::Known(_)) {
         "waiting for its gateways to stop"
     } else {
         "waiting to confirm that no request is open, but the ledger cannot be read at the moment"
     };
     (
         reasons::REQUESTS_OPEN,
-        format!("the workflow is being deleted: {what}. {how}"),
+        format!("the workflow is being deleted: {waiting_for}. {remedy}"),
     )
 }
 
 /// Returns the status of a workflow that is being reconciled normally.
 #[must_use]
 pub fn assess(
-    observed: &Observed,
-    lawful: &Lawful<'_>,
-    obstacles: &Obstacles,
+    observed: &ObservedState,
+    validated: &ValidatedSpec<'_>,
+    findings: &PlanFindings,
     problems: &[Problem],
-) -> Draft {
-    let (counts, short) = counts(observed, lawful);
-    let refused = refused(observed);
-    let hindrances = targets::hindrances(observed);
-    let blocking: Vec<&Hindrance> = hindrances.iter().filter(|h| h.blocks).collect();
-    let (progress, words) = if !problems.is_empty() {
-        (Progress::Stalled, sum_up(problems))
-    } else if obstacles.closing {
-        (Progress::Reconciling, closing(observed))
-    } else if !obstacles.waits.is_empty() {
-        let words = obstacles.waits.join("; ");
-        (Progress::Reconciling, (reasons::STARTING, words))
-    } else if !obstacles.lacks.is_empty() {
-        let words = format!("creating {}", obstacles.lacks.join(", "));
-        (Progress::Reconciling, (below(observed), words))
+) -> StatusDraft {
+    let (replica_summary, under_replicated) = summarize_replicas(observed, validated);
+    let replica_errors = replica_failures(observed);
+    let target_issues = targets::collect_issues(observed);
+    let blocking: Vec<&TargetIssue> = target_issues.iter().filter(|issue| issue.blocks_readiness).collect();
+    let (progress, message) = if !problems.is_empty() {
+        (Progress::Stalled, summarize_problems(problems))
+    } else if findings.deleting {
+        (Progress::Reconciling, deletion_message(observed))
+    } else if !findings.waiting_for.is_empty() {
+        let message = findings.waiting_for.join("; ");
+        (Progress::Reconciling, (reasons::STARTING, message))
+    } else if !findings.missing_objects.is_empty() {
+        let message = format!("creating {}", findings.missing_objects.join(", "));
+        (Progress::Reconciling, (not_ready_reason(observed), message))
     } else if let Some(first) = blocking.first() {
         // This does not stall the workflow, because another tool may still create the referenced
         // object.
-        let words = targets::words(blocking.iter().copied());
-        (Progress::Reconciling, (first.reason, words))
-    } else if let Some(words) = desk::lacks(observed) {
-        (Progress::Reconciling, (reasons::CREDENTIALS_MISSING, words))
-    } else if short && !refused.is_empty() {
-        let words: Vec<String> = std::iter::once(counts).chain(refused).collect();
-        let words = words.join("; ");
-        (Progress::Reconciling, (reasons::REFUSED, words))
-    } else if short {
-        (Progress::Reconciling, (below(observed), counts))
+        let message = targets::join_messages(blocking.iter().copied());
+        (Progress::Reconciling, (first.reason, message))
+    } else if let Some(message) = desk::missing_credentials(observed) {
+        (Progress::Reconciling, (reasons::CREDENTIALS_MISSING, message))
+    } else if under_replicated && !replica_errors.is_empty() {
+        let message: Vec<String> = std::iter::once(replica_summary).chain(replica_errors).collect();
+        let message = message.join("; ");
+        (Progress::Reconciling, (reasons::REFUSED, message))
+    } else if under_replicated {
+        (Progress::Reconciling, (not_ready_reason(observed), replica_summary))
     } else {
-        (Progress::Ready, (reasons::AS_SPECIFIED, counts))
+        (Progress::Ready, (reasons::AS_SPECIFIED, replica_summary))
     };
-    let mut draft = draft(observed, progress, words, resident(lawful, obstacles));
-    draft.verdicts.push(respected(obstacles));
-    draft.verdicts.extend(obstacles.keys.clone());
+    let mut draft = build_draft(observed, progress, message, resident_condition(validated, findings));
+    draft.conditions.push(respected_condition(findings));
+    draft.conditions.extend(findings.keys_condition.clone());
     draft
 }
 
 /// Returns the reason for a workflow that is not ready: `Degraded` if it was ready before,
 /// otherwise `Starting`.
-fn below(observed: &Observed) -> &'static str {
+fn not_ready_reason(observed: &ObservedState) -> &'static str {
     let conditions = observed.workflow.status.iter().flat_map(|s| &s.conditions);
     let mut ready = conditions.filter(|c| c.type_ == conditions::READY);
     if ready.any(|c| c.status == "True" || c.reason == reasons::DEGRADED) {
@@ -173,42 +173,42 @@ fn below(observed: &Observed) -> &'static str {
 
 /// Returns the `Respected` condition, which is false while a policy or Region change forbids the
 /// location of a pod. Its transition time starts the grace period.
-fn respected(obstacles: &Obstacles) -> ConditionDraft {
+fn respected_condition(findings: &PlanFindings) -> ConditionDraft {
     let kind = conditions::RESPECTED;
-    if obstacles.tolerated.is_empty() {
-        let words = "no pod violates the residency policy as a result of a policy or Region change";
-        return ConditionDraft::new(kind, true, reasons::AS_SPECIFIED, words);
+    if findings.tolerated.is_empty() {
+        let message = "no pod violates the residency policy as a result of a policy or Region change";
+        return ConditionDraft::new(kind, true, reasons::AS_SPECIFIED, message);
     }
     ConditionDraft::new(
         kind,
         false,
         reasons::RULES_CHANGED,
-        obstacles.tolerated.join("; "),
+        findings.tolerated.join("; "),
     )
 }
 
-fn resident(lawful: &Lawful<'_>, obstacles: &Obstacles) -> ConditionDraft {
+fn resident_condition(validated: &ValidatedSpec<'_>, findings: &PlanFindings) -> ConditionDraft {
     let kind = conditions::RESIDENT;
-    if !obstacles.outside.is_empty() {
-        return ConditionDraft::new(kind, false, reasons::OUTSIDE, obstacles.outside.join("; "));
+    if !findings.violations.is_empty() {
+        return ConditionDraft::new(kind, false, reasons::OUTSIDE, findings.violations.join("; "));
     }
-    if !obstacles.tolerated.is_empty() {
-        let words = format!(
+    if !findings.tolerated.is_empty() {
+        let message = format!(
             "{}. The residency policy or a Region changed after these pods were scheduled, so the pods keep running for a grace \
              period. Correct ResidencyPolicy {}, its Regions or spec.workers.pools",
-            obstacles.tolerated.join("; "),
-            lawful.permissions.policy()
+            findings.tolerated.join("; "),
+            validated.permissions.policy()
         );
-        return ConditionDraft::new(kind, false, reasons::RULES_CHANGED, words);
+        return ConditionDraft::new(kind, false, reasons::RULES_CHANGED, message);
     }
-    if !obstacles.unsure.is_empty() {
-        let words = obstacles.unsure.join("; ");
-        let words = format!(
-            "{words}; running pods are not stopped, and no new pods are placed in an unverified location"
+    if !findings.unverified.is_empty() {
+        let message = findings.unverified.join("; ");
+        let message = format!(
+            "{message}; running pods are not stopped, and no new pods are placed in an unverified location"
         );
-        return ConditionDraft::unknown(kind, reasons::UNKNOWN, words);
+        return ConditionDraft::unknown(kind, reasons::UNKNOWN, message);
     }
-    let policy = lawful.permissions.policy();
+    let policy = validated.permissions.policy();
     ConditionDraft::new(
         kind,
         true,
@@ -219,66 +219,66 @@ fn resident(lawful: &Lawful<'_>, obstacles: &Obstacles) -> ConditionDraft {
     )
 }
 
-fn ready(observed: &Observed, component: &str, region: Option<&str>) -> i32 {
-    let all = observed.pods.iter().filter(|pod| {
+fn count_ready_pods(observed: &ObservedState, component: &str, region: Option<&str>) -> i32 {
+    let ready_pods = observed.pods.iter().filter(|pod| {
         let label = |key: &str| pod.labels().get(key).map(String::as_str);
         label(labels::COMPONENT) == Some(component)
             && (region.is_none() || label(labels::REGION) == region)
-            && pod_ready(Some(pod))
+            && is_pod_ready(Some(pod))
     });
-    i32::try_from(all.count()).unwrap_or(i32::MAX)
+    i32::try_from(ready_pods.count()).unwrap_or(i32::MAX)
 }
 
 /// Returns a summary of ready and desired replicas, and whether any component has too few.
-fn counts(observed: &Observed, lawful: &Lawful<'_>) -> (String, bool) {
+fn summarize_replicas(observed: &ObservedState, validated: &ValidatedSpec<'_>) -> (String, bool) {
     let workflow = &observed.workflow;
     let name = workflow.name_any();
-    let asked = |deployment: &str| {
+    let spec_replicas = |deployment: &str| {
         let found = observed
             .children
             .get(&(ChildKind::Deployment, deployment.to_owned()));
-        let asked = found.and_then(|d| d.data["spec"]["replicas"].as_i64());
-        asked.and_then(|n| i32::try_from(n).ok()).unwrap_or(0)
+        let spec_replicas = found.and_then(|d| d.data["spec"]["replicas"].as_i64());
+        spec_replicas.and_then(|n| i32::try_from(n).ok()).unwrap_or(0)
     };
-    let wanted = asked(&names::gateway(&name)).max(workflow.spec.gateway.replicas.min);
-    let up = ready(observed, GATEWAY, None);
+    let desired = spec_replicas(&names::gateway(&name)).max(workflow.spec.gateway.replicas.min);
+    let ready = count_ready_pods(observed, GATEWAY, None);
     // Compare with the minimum: a replica that the autoscaler has just added is still starting and
     // does not make the workflow degraded.
-    let mut short = up < workflow.spec.gateway.replicas.min;
-    let mut words = vec![format!("{up}/{wanted} gateways ready")];
-    for pool in &lawful.pools {
-        let up = ready(observed, WORKER, Some(&pool.region));
-        let mut wanted = asked(&names::worker(&name, &pool.region));
+    let mut under_replicated = ready < workflow.spec.gateway.replicas.min;
+    let mut parts = vec![format!("{ready}/{desired} gateways ready")];
+    for pool in &validated.pools {
+        let ready = count_ready_pods(observed, WORKER, Some(&pool.region));
+        let mut desired = spec_replicas(&names::worker(&name, &pool.region));
         if workflow.spec.workers.scaling == Scaling::Recommend {
             // The external scaler may choose fewer replicas than the pool's minimum.
-            short |= up < pool.min.min(wanted);
+            under_replicated |= ready < pool.min.min(desired);
         } else {
-            short |= up < pool.min;
-            wanted = wanted.max(pool.min);
+            under_replicated |= ready < pool.min;
+            desired = desired.max(pool.min);
         }
-        words.push(format!("{up}/{wanted} workers ready in {}", pool.region));
+        parts.push(format!("{ready}/{desired} workers ready in {}", pool.region));
     }
     if let Some(desk) = &workflow.spec.desk {
-        let up = ready(observed, DESK, None);
-        short |= up < desk.replicas;
-        words.push(format!("{up}/{} desk replicas ready", desk.replicas));
+        let ready = count_ready_pods(observed, DESK, None);
+        under_replicated |= ready < desk.replicas;
+        parts.push(format!("{ready}/{} desk replicas ready", desk.replicas));
     }
-    if short {
-        words.extend(why_not_ready(observed));
+    if under_replicated {
+        parts.extend(pod_startup_errors(observed));
     }
-    (words.join("; "), short)
+    (parts.join("; "), under_replicated)
 }
 
 /// Returns the distinct `ReplicaFailure` messages of the Deployments, which explain why pods could
 /// not be created.
-fn refused(observed: &Observed) -> BTreeSet<String> {
+fn replica_failures(observed: &ObservedState) -> BTreeSet<String> {
     let deployments = observed
         .children
         .iter()
         .filter(|((kind, _), _)| *kind == ChildKind::Deployment);
     let conditions = deployments.flat_map(|(_, d)| {
-        let all = d.data["status"]["conditions"].as_array();
-        all.into_iter().flatten()
+        let list = d.data["status"]["conditions"].as_array();
+        list.into_iter().flatten()
     });
     conditions
         .filter(|c| c["type"] == "ReplicaFailure" && c["status"] == "True")
@@ -287,68 +287,68 @@ fn refused(observed: &Observed) -> BTreeSet<String> {
 }
 
 /// Returns the distinct causes that keep pods from becoming ready.
-fn why_not_ready(observed: &Observed) -> BTreeSet<String> {
-    let waits = |pod: &&Pod| {
+fn pod_startup_errors(observed: &ObservedState) -> BTreeSet<String> {
+    let is_unready = |pod: &&Pod| {
         let component = pod.labels().get(labels::COMPONENT).map(String::as_str);
-        matches!(component, Some(GATEWAY | WORKER | DESK)) && !pod_ready(Some(*pod))
+        matches!(component, Some(GATEWAY | WORKER | DESK)) && !is_pod_ready(Some(*pod))
     };
-    let why = |pod: &Pod| match unscheduled(pod) {
-        Some(why) => Some(format!("a pod cannot be scheduled: {why}")),
-        None => container_trouble(pod.status.as_ref()?),
+    let cause = |pod: &Pod| match unschedulable_reason(pod) {
+        Some(cause) => Some(format!("a pod cannot be scheduled: {cause}")),
+        None => container_error(pod.status.as_ref()?),
     };
-    observed.pods.iter().filter(waits).filter_map(why).collect()
+    observed.pods.iter().filter(is_unready).filter_map(cause).collect()
 }
 
 /// Returns the `BacklogKnown`, `DeadlinesFeasible` and `Reviewed` conditions.
-fn of_ledger(observed: &Observed) -> [ConditionDraft; 3] {
+fn ledger_conditions(observed: &ObservedState) -> [ConditionDraft; 3] {
     let store = &observed.workflow.spec.ledger_ref.name;
-    let (known, feasible) = (conditions::BACKLOG_KNOWN, conditions::DEADLINES_FEASIBLE);
-    let doubt = observed.workers.as_ref().and_then(|w| w.standing.doubt);
-    let backlog = match (&observed.reading, doubt) {
-        (TallyReading::Known(_), Some(doubt)) => ConditionDraft::new(
-            known,
+    let (known_type, feasible_type) = (conditions::BACKLOG_KNOWN, conditions::DEADLINES_FEASIBLE);
+    let backlog_error = observed.scaling.as_ref().and_then(|w| w.state.backlog_error);
+    let backlog = match (&observed.ledger, backlog_error) {
+        (LedgerState::Known(_), Some(backlog_error)) => ConditionDraft::new(
+            known_type,
             false,
             reasons::DEMAND_UNKNOWN,
             format!(
-                "autoscaling cannot read the backlog from the ledger in store {store}: {doubt}. Worker pools keep their current size"
+                "autoscaling cannot read the backlog from the ledger in store {store}: {backlog_error}. Worker pools keep their current size"
             ),
         ),
-        (TallyReading::Known(_), None) => ConditionDraft::new(
-            known,
+        (LedgerState::Known(_), None) => ConditionDraft::new(
+            known_type,
             true,
             reasons::AS_SPECIFIED,
             format!(
                 "the operator reads the request backlog from the ledger in store {store} every few seconds"
             ),
         ),
-        (TallyReading::Failed { why, .. }, _) => ConditionDraft::new(
-            known,
+        (LedgerState::Failed { cause, .. }, _) => ConditionDraft::new(
+            known_type,
             false,
             reasons::LEDGER_UNREACHABLE,
-            format!("failed to read the ledger in store {store}: {why}"),
+            format!("failed to read the ledger in store {store}: {cause}"),
         ),
-        (TallyReading::Never, _) => ConditionDraft::unknown(
-            known,
+        (LedgerState::Unread, _) => ConditionDraft::unknown(
+            known_type,
             reasons::UNKNOWN,
             format!("the operator has not read the ledger in store {store} yet"),
         ),
     };
-    let deadlines = match observed.reading.tally() {
-        Some(tally) => workers::feasible(observed, tally.overdue > 0),
+    let deadlines = match observed.ledger.summary() {
+        Some(summary) => workers::deadlines_feasible_condition(observed, summary.overdue > 0),
         None => ConditionDraft::unknown(
-            feasible,
+            feasible_type,
             reasons::UNKNOWN,
             "the state of the open requests is unknown; see the BacklogKnown condition",
         ),
     };
-    [backlog, deadlines, reviewed(observed)]
+    [backlog, deadlines, reviewed_condition(observed)]
 }
 
 /// Returns the `Reviewed` condition, which is false while unmatched requests await a manual review.
-fn reviewed(observed: &Observed) -> ConditionDraft {
+fn reviewed_condition(observed: &ObservedState) -> ConditionDraft {
     let kind = conditions::REVIEWED;
-    match observed.reading.tally() {
-        Some(tally) if tally.in_review => ConditionDraft::new(
+    match observed.ledger.summary() {
+        Some(summary) if summary.in_review => ConditionDraft::new(
             kind,
             false,
             reasons::IN_REVIEW,
@@ -369,13 +369,13 @@ fn reviewed(observed: &Observed) -> ConditionDraft {
     }
 }
 
-fn backlog(observed: &Observed) -> Option<Backlog> {
-    match observed.reading.tally() {
-        Some(tally) => {
-            let mut backlog = of_tally(tally);
+fn backlog_status(observed: &ObservedState) -> Option<Backlog> {
+    match observed.ledger.summary() {
+        Some(summary) => {
+            let mut backlog = backlog_from_summary(summary);
             backlog.projected_late = backlog
                 .projected_late
-                .saturating_add(workers::late(observed));
+                .saturating_add(workers::projected_late(observed));
             Some(backlog)
         }
         None => observed.workflow.status.as_ref()?.backlog.clone(),
@@ -384,11 +384,11 @@ fn backlog(observed: &Observed) -> Option<Backlog> {
 
 /// Converts a ledger summary to `status.backlog`.
 #[must_use]
-pub fn of_tally(tally: &Tally) -> Backlog {
+pub fn backlog_from_summary(summary: &LedgerSummary) -> Backlog {
     Backlog {
-        open: tally.open,
-        nearest_deadline: tally.nearest_deadline.map(Time),
+        open: summary.open,
+        nearest_deadline: summary.nearest_deadline.map(Time),
         // Only requests that are already overdue. `backlog_status` adds the forecast.
-        projected_late: tally.overdue,
+        projected_late: summary.overdue,
     }
 }

@@ -20,13 +20,13 @@ use kube::core::DeserializeGuard;
 use kube::runtime::reflector::ObjectRef;
 use kube::{Api, ResourceExt};
 
-use super::assess::of_tally;
-use super::tally::{Failing, Tally, TallyReading};
-use super::validate::database_of;
-use super::workflows::Workflows;
-use crate::common::certificates::{self, Use};
-use crate::common::context::{Context, bounded};
-use crate::geography::References;
+use super::assess::backlog_from_summary;
+use super::tally::{TargetFailure, LedgerSummary, LedgerState};
+use super::validate::store_database;
+use super::workflows::WorkflowControllerState;
+use crate::common::certificates::{self, CertificateUsage};
+use crate::common::context::{Context, call_api};
+use crate::geography::ReferenceCaches;
 use domicile_api::names::rights::{Role, role};
 use domicile_api::rights_workflow::Backlog;
 use domicile_api::{PrivacyDataStore, RightsWorkflow, names};
@@ -34,29 +34,29 @@ use domicile_ledger::Counts;
 use domicile_shared::postgres::{Address, ClientIdentity, Session, Trouble, code};
 
 /// How often the loop checks which ledgers are due for a poll.
-const TICK: Duration = Duration::from_secs(1);
+const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// The poll interval for a healthy ledger.
-const EVERY: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The poll interval after a failed read.
-const EVERY_IN_VAIN: Duration = Duration::from_secs(3);
+const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// The poll interval shortly after a spec change, when workers run their coverage scans.
-const EVERY_OF_NEW: Duration = Duration::from_secs(2);
+const FAST_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How long fast polling lasts. New pods need time to start.
-const NEW_FOR: Duration = Duration::from_secs(60);
+const FAST_POLL_PERIOD: Duration = Duration::from_secs(60);
 /// The timeout for a whole read, including connecting.
-const LIMIT: Duration = Duration::from_secs(6);
+const READ_TIMEOUT: Duration = Duration::from_secs(6);
 /// The cause that is reported when a read exceeds [`READ_TIMEOUT`].
-const TIMED_OUT: &str = "timed out after 6s";
-const CONNECT: Duration = Duration::from_secs(3);
-const CONCURRENCY: usize = 4;
+const TIMEOUT_MESSAGE: &str = "timed out after 6s";
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+const MAX_CONCURRENT_READS: usize = 4;
 /// The minimum interval between status writes that only update backlog counters.
-const REPORT_EVERY: Duration = Duration::from_secs(30);
+const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a client certificate is reused. Issuing one is cheap, and reissuing picks up a rotated
 /// CA.
-const CERTIFICATE_FOR: Duration = Duration::from_secs(3600);
+const CERTIFICATE_CACHE_TTL: Duration = Duration::from_secs(3600);
 /// The backlog query, followed by fallbacks for the ledger schemas of earlier releases, newest
 /// first.
-const TALLIES: [&str; 3] = [
+const BACKLOG_QUERIES: [&str; 3] = [
     "SELECT observer.census() || observer.omissions()",
     "SELECT observer.census()",
     "SELECT observer.tally()",
@@ -66,160 +66,160 @@ const TALLIES: [&str; 3] = [
 ///
 /// The session is not read-only, because the primary is identified by being read-write. The role's
 /// privileges restrict it instead.
-const OPTIONS: &str = "-c search_path=pg_catalog -c statement_timeout=4s -c lock_timeout=1s \
+const SESSION_OPTIONS: &str = "-c search_path=pg_catalog -c statement_timeout=4s -c lock_timeout=1s \
     -c client_min_messages=warning";
 
 /// The polling state of one workflow's ledger.
 #[derive(Default)]
-struct Entry {
-    reading: TallyReading,
-    failures: u32,
-    asked: Option<Instant>,
+struct PollState {
+    state: LedgerState,
+    consecutive_failures: u32,
+    last_polled_at: Option<Instant>,
     identity: Option<(Instant, Arc<ClientIdentity>)>,
-    reported: Option<(Instant, Backlog)>,
+    last_reported: Option<(Instant, Backlog)>,
     /// The targets that were failing for some requests at the previous read.
-    refusing: BTreeSet<String>,
+    partially_failing: BTreeSet<String>,
     /// The workflow's generation, and when it was first observed.
     generation: Option<(i64, Instant)>,
 }
 
-impl Entry {
+impl PollState {
     /// Records the workflow's generation. On first sight, a generation that the status already
     /// reflects (`in_status`) does not count as a change.
-    fn see(&mut self, generation: i64, reported: bool, now: Instant) {
-        let new = match self.generation {
-            Some((known, _)) => known != generation,
-            None => !reported,
+    fn observe_generation(&mut self, generation: i64, in_status: bool, now: Instant) {
+        let changed = match self.generation {
+            Some((previous, _)) => previous != generation,
+            None => !in_status,
         };
-        if new {
+        if changed {
             self.generation = Some((generation, now));
         }
     }
 
-    fn due(&self, now: Instant) -> bool {
+    fn is_due(&self, now: Instant) -> bool {
         let since = |at: Instant| now.saturating_duration_since(at);
-        let new = self.generation.is_some_and(|(_, at)| since(at) < NEW_FOR);
-        let pause = if self.failures > 0 {
-            EVERY_IN_VAIN
-        } else if new {
-            EVERY_OF_NEW
+        let recently_changed = self.generation.is_some_and(|(_, at)| since(at) < FAST_POLL_PERIOD);
+        let interval = if self.consecutive_failures > 0 {
+            RETRY_INTERVAL
+        } else if recently_changed {
+            FAST_POLL_INTERVAL
         } else {
-            EVERY
+            POLL_INTERVAL
         };
-        self.asked
-            .is_none_or(|at| now.saturating_duration_since(at) >= pause)
+        self.last_polled_at
+            .is_none_or(|at| now.saturating_duration_since(at) >= interval)
     }
 
     /// Records the result of a read, and returns whether it should trigger a reconciliation.
-    fn take(&mut self, attempt: Result<Tally, &'static str>, now: Instant) -> bool {
-        self.failures = if attempt.is_ok() {
+    fn record_result(&mut self, attempt: Result<LedgerSummary, &'static str>, now: Instant) -> bool {
+        self.consecutive_failures = if attempt.is_ok() {
             0
         } else {
-            self.failures.saturating_add(1)
+            self.consecutive_failures.saturating_add(1)
         };
-        if self.failures > 0 {
+        if self.consecutive_failures > 0 {
             // The certificate may have caused the failure, so issue a new one next time.
             self.identity = None;
         }
-        let attempt = attempt.map(|mut tally| {
+        let attempt = attempt.map(|mut summary| {
             // Most target failures are transient. Report only those seen in two consecutive reads.
-            let refusing = tally.refusing.iter().map(|f| f.target.clone()).collect();
-            let before = std::mem::replace(&mut self.refusing, refusing);
-            tally.refusing.retain(|f| before.contains(&f.target));
-            tally
+            let failing_targets = summary.partially_failing.iter().map(|f| f.target.clone()).collect();
+            let previous = std::mem::replace(&mut self.partially_failing, failing_targets);
+            summary.partially_failing.retain(|f| previous.contains(&f.target));
+            summary
         });
-        let before = std::mem::take(&mut self.reading);
-        self.reading = before.clone().after(attempt, self.failures);
-        notable(&before, &self.reading)
-            || self.reading.tally().map(of_tally).is_some_and(|backlog| {
-                self.reported.as_ref().is_none_or(|(at, reported)| {
-                    *reported != backlog && now.saturating_duration_since(*at) >= REPORT_EVERY
+        let previous = std::mem::take(&mut self.state);
+        self.state = previous.clone().after_attempt(attempt, self.consecutive_failures);
+        is_significant_change(&previous, &self.state)
+            || self.state.summary().map(backlog_from_summary).is_some_and(|backlog| {
+                self.last_reported.as_ref().is_none_or(|(at, reported)| {
+                    *reported != backlog && now.saturating_duration_since(*at) >= REPORT_INTERVAL
                 })
             })
     }
 }
 
 /// Returns whether conditions, keys or a pending deletion may depend on the difference.
-fn notable(before: &TallyReading, now: &TallyReading) -> bool {
-    let facts = |reading: &TallyReading| {
-        let failed = match reading {
-            TallyReading::Failed { why, .. } => Some(*why),
+fn is_significant_change(before: &LedgerState, after: &LedgerState) -> bool {
+    let facts = |state: &LedgerState| {
+        let failed = match state {
+            LedgerState::Failed { cause, .. } => Some(*cause),
             _ => None,
         };
-        let tally = reading.tally().cloned();
+        let summary = state.summary().cloned();
         // Ignore the details, which vary between attempts.
-        let briefly = |all: Vec<Failing>| -> Vec<_> {
-            all.into_iter().map(|f| (f.target, f.reason)).collect()
+        let without_details = |failures: Vec<TargetFailure>| -> Vec<_> {
+            failures.into_iter().map(|f| (f.target, f.reason)).collect()
         };
-        let facts = tally.map(|t| {
+        let facts = summary.map(|t| {
             (
                 (t.empty, t.overdue > 0, t.open > 0, t.in_review),
-                (briefly(t.failing), briefly(t.refusing)),
+                (without_details(t.failing), without_details(t.partially_failing)),
                 (t.retired, t.findings),
             )
         });
         (failed, facts)
     };
-    facts(before) != facts(now)
+    facts(before) != facts(after)
 }
 
 /// The polling state of all workflows, by UID.
 #[derive(Default)]
-pub struct Backlogs {
-    entries: Mutex<HashMap<String, Entry>>,
+pub struct BacklogCache {
+    entries: Mutex<HashMap<String, PollState>>,
 }
 
-impl Backlogs {
-    fn with<T>(&self, uid: &str, use_it: impl FnOnce(&mut Entry) -> T) -> T {
+impl BacklogCache {
+    fn with_entry<T>(&self, uid: &str, f: impl FnOnce(&mut PollState) -> T) -> T {
         let mut entries = self
             .entries
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner);
-        use_it(entries.entry(uid.to_owned()).or_default())
+        f(entries.entry(uid.to_owned()).or_default())
     }
 
     /// Returns the last known state of a workflow's ledger.
     #[must_use]
-    pub fn reading(&self, uid: Option<&str>) -> TallyReading {
-        uid.map_or(TallyReading::Never, |uid| {
-            self.with(uid, |e| e.reading.clone())
+    pub fn ledger_state(&self, uid: Option<&str>) -> LedgerState {
+        uid.map_or(LedgerState::Unread, |uid| {
+            self.with_entry(uid, |e| e.state.clone())
         })
     }
 
     /// Like [`Self::ledger_state`], but returns `Failed` as soon as the most recent read has
     /// failed.
     #[must_use]
-    pub fn last_attempt(&self, uid: Option<&str>) -> TallyReading {
+    pub fn strict_ledger_state(&self, uid: Option<&str>) -> LedgerState {
         let Some(uid) = uid else {
-            return TallyReading::Never;
+            return LedgerState::Unread;
         };
-        self.with(uid, |e| match e.reading.clone() {
-            TallyReading::Known(tally) if e.failures > 0 => TallyReading::Failed {
-                why: "the most recent read failed",
-                last: Some(tally),
+        self.with_entry(uid, |e| match e.state.clone() {
+            LedgerState::Known(summary) if e.consecutive_failures > 0 => LedgerState::Failed {
+                cause: "the most recent read failed",
+                last: Some(summary),
             },
-            reading => reading,
+            state => state,
         })
     }
 
     /// Returns whether enough time has passed to write a status that only updates backlog counters.
     #[must_use]
-    pub fn may_report(&self, uid: &str) -> bool {
-        self.with(uid, |e| {
-            e.reported
+    pub fn is_report_due(&self, uid: &str) -> bool {
+        self.with_entry(uid, |e| {
+            e.last_reported
                 .as_ref()
-                .is_none_or(|(at, _)| at.elapsed() >= REPORT_EVERY)
+                .is_none_or(|(at, _)| at.elapsed() >= REPORT_INTERVAL)
         })
     }
 
     /// Records that `backlog` is now in the status.
-    pub fn remember_reported(&self, uid: &str, backlog: Option<&Backlog>) {
-        self.with(uid, |e| {
-            e.reported = backlog.map(|b| (Instant::now(), b.clone()));
+    pub fn mark_reported(&self, uid: &str, backlog: Option<&Backlog>) {
+        self.with_entry(uid, |e| {
+            e.last_reported = backlog.map(|b| (Instant::now(), b.clone()));
         });
     }
 
-    fn keep_only(&self, uids: &BTreeSet<String>) {
+    fn retain(&self, uids: &BTreeSet<String>) {
         let mut entries = self
             .entries
             .lock()
@@ -229,113 +229,113 @@ impl Backlogs {
 }
 
 /// A reference to a workflow to reconcile.
-pub type Poke = ObjectRef<DeserializeGuard<RightsWorkflow>>;
+pub type WorkflowRef = ObjectRef<DeserializeGuard<RightsWorkflow>>;
 
 /// Polls all ledgers until the process exits, and triggers reconciliations through `reconcile_tx`.
 pub async fn run(
-    workflows: Arc<Workflows>,
-    references: Arc<References>,
-    poke: mpsc::UnboundedSender<Poke>,
+    controller_state: Arc<WorkflowControllerState>,
+    references: Arc<ReferenceCaches>,
+    reconcile_tx: mpsc::UnboundedSender<WorkflowRef>,
 ) {
     loop {
-        let all = references.workflows.state();
-        workflows
+        let workflows = references.workflows.state();
+        controller_state
             .backlogs
-            .keep_only(&all.iter().filter_map(|w| w.uid()).collect());
+            .retain(&workflows.iter().filter_map(|w| w.uid()).collect());
         let now = Instant::now();
-        let due = all.into_iter().filter(|w| {
+        let due = workflows.into_iter().filter(|w| {
             let generation = w.metadata.generation.unwrap_or_default();
-            let reported =
+            let in_status =
                 w.status.as_ref().and_then(|s| s.observed_generation) == Some(generation);
             w.uid().is_some_and(|uid| {
-                workflows.backlogs.with(&uid, |e| {
-                    e.see(generation, reported, now);
-                    e.due(now)
+                controller_state.backlogs.with_entry(&uid, |e| {
+                    e.observe_generation(generation, in_status, now);
+                    e.is_due(now)
                 })
             })
         });
         futures::stream::iter(due)
-            .for_each_concurrent(CONCURRENCY, |workflow| {
-                let (workflows, references, poke) = (&workflows, &references, &poke);
+            .for_each_concurrent(MAX_CONCURRENT_READS, |workflow| {
+                let (controller_state, references, reconcile_tx) = (&controller_state, &references, &reconcile_tx);
                 async move {
                     let namespace = workflow.namespace().unwrap_or_default();
-                    let store = references.ledger_of(&workflow);
-                    if read_backlog(workflows, &workflow, store.as_deref()).await {
+                    let store = references.ledger_store(&workflow);
+                    if read_backlog(controller_state, &workflow, store.as_deref()).await {
                         let reference = ObjectRef::new(&workflow.name_any()).within(&namespace);
-                        let _ = poke.unbounded_send(reference);
+                        let _ = reconcile_tx.unbounded_send(reference);
                     }
                 }
             })
             .await;
-        tokio::time::sleep(TICK).await;
+        tokio::time::sleep(TICK_INTERVAL).await;
     }
 }
 
 /// Reads one ledger immediately, and returns whether the result should trigger a reconciliation.
 pub async fn read_backlog(
-    workflows: &Workflows,
+    controller_state: &WorkflowControllerState,
     workflow: &RightsWorkflow,
     store: Option<&PrivacyDataStore>,
 ) -> bool {
     let Some(uid) = workflow.uid() else {
         return false;
     };
-    workflows
+    controller_state
         .backlogs
-        .with(&uid, |e| e.asked = Some(Instant::now()));
+        .with_entry(&uid, |e| e.last_polled_at = Some(Instant::now()));
     let attempt = match store {
-        Some(store) => tokio::time::timeout(LIMIT, ask(workflows, workflow, store))
+        Some(store) => tokio::time::timeout(READ_TIMEOUT, query_summary(controller_state, workflow, store))
             .await
-            .unwrap_or(Err(TIMED_OUT)),
+            .unwrap_or(Err(TIMEOUT_MESSAGE)),
         None => Err("the store does not exist"),
     };
-    if let Err(why) = attempt {
+    if let Err(cause) = attempt {
         let (name, namespace) = (
             workflow.name_any(),
             workflow.namespace().unwrap_or_default(),
         );
-        tracing::debug!(workflow = %name, %namespace, why, "failed to read the ledger");
+        tracing::debug!(workflow = %name, %namespace, why = cause, "failed to read the ledger");
     }
-    workflows
+    controller_state
         .backlogs
-        .with(&uid, |e| e.take(attempt, Instant::now()))
+        .with_entry(&uid, |e| e.record_result(attempt, Instant::now()))
 }
 
 /// Connects to the primary of a workflow's ledger as the observer role. The error is a message for
 /// the workflow's status.
-pub async fn reach(
-    workflows: &Workflows,
+pub async fn connect_to_ledger(
+    controller_state: &WorkflowControllerState,
     workflow: &RightsWorkflow,
     store: &PrivacyDataStore,
 ) -> Result<Session, &'static str> {
     let name = workflow.name_any();
     let uid = workflow.uid().unwrap_or_default();
     let database =
-        database_of(store, workflow.ledger_database()).ok_or("the store has no instances yet")?;
+        store_database(store, workflow.ledger_database()).ok_or("the store has no instances yet")?;
     let role = role(&name, Role::Observer);
-    let known = workflows.backlogs.with(&uid, |e| {
+    let cached = controller_state.backlogs.with_entry(&uid, |e| {
         let identity = e.identity.as_ref();
         identity
-            .filter(|(made, _)| made.elapsed() < CERTIFICATE_FOR)
+            .filter(|(issued, _)| issued.elapsed() < CERTIFICATE_CACHE_TTL)
             .map(|(_, i)| i.clone())
     });
-    let identity = match known {
+    let identity = match cached {
         Some(identity) => identity,
         None => {
-            let made = certificate(&workflows.ctx, store, &role).await.map_err(|error| {
-                let error = crate::common::context::words(&error);
+            let issued = issue_client_identity(&controller_state.ctx, store, &role).await.map_err(|error| {
+                let error = crate::common::context::format_error(&error);
                 tracing::warn!(workflow = %name, error, "failed to issue the operator's client certificate for the ledger");
                 "the operator could not issue itself a client certificate from the store's CA"
             })?;
-            let made = Arc::new(made);
-            let kept = made.clone();
-            workflows
+            let issued = Arc::new(issued);
+            let to_cache = issued.clone();
+            controller_state
                 .backlogs
-                .with(&uid, |e| e.identity = Some((Instant::now(), kept)));
-            made
+                .with_entry(&uid, |e| e.identity = Some((Instant::now(), to_cache)));
+            issued
         }
     };
-    let trouble = |trouble: Trouble| match trouble {
+    let connect_error = |connect_error: Trouble| match connect_error {
         Trouble::Unreachable(_) => "no primary is reachable",
         Trouble::Credentials(_) => {
             "the primary rejected the operator's database role, which may not have been created yet"
@@ -344,28 +344,28 @@ pub async fn reach(
         Trouble::Setup(_) => "the operator's client certificate is not usable",
     };
     let address = Address::of_store_with(&database, &role, &identity, "domicile-operator")
-        .map_err(trouble)?
-        .options(OPTIONS);
-    Box::pin(address.primary(CONNECT)).await.map_err(trouble)
+        .map_err(connect_error)?
+        .options(SESSION_OPTIONS);
+    Box::pin(address.primary(CONNECT_TIMEOUT)).await.map_err(connect_error)
 }
 
-async fn ask(
-    workflows: &Workflows,
+async fn query_summary(
+    controller_state: &WorkflowControllerState,
     workflow: &RightsWorkflow,
     store: &PrivacyDataStore,
-) -> Result<Tally, &'static str> {
-    let session = reach(workflows, workflow, store).await?;
-    let [latest, former @ ..] = TALLIES;
-    let mut asked = session.client.query_one(latest, &[]).await;
+) -> Result<LedgerSummary, &'static str> {
+    let session = connect_to_ledger(controller_state, workflow, store).await?;
+    let [latest, fallbacks @ ..] = BACKLOG_QUERIES;
+    let mut result = session.client.query_one(latest, &[]).await;
     // Instances are upgraded after the operator, and until then the ledger has only the older
     // functions.
-    let missing = |error: &tokio_postgres::Error| code(error).is_some_and(|c| c.code() == "42883");
-    for sql in former {
-        if asked.as_ref().is_err_and(missing) {
-            asked = session.client.query_one(sql, &[]).await;
+    let is_undefined_function = |error: &tokio_postgres::Error| code(error).is_some_and(|c| c.code() == "42883");
+    for sql in fallbacks {
+        if result.as_ref().is_err_and(is_undefined_function) {
+            result = session.client.query_one(sql, &[]).await;
         }
     }
-    let row = asked.map_err(|error| match code(&error) {
+    let row = result.map_err(|error| match code(&error) {
         Some(code) if ["42883", "3F000"].contains(&code.code()) => {
             "the ledger schema has not been created yet"
         }
@@ -377,11 +377,11 @@ async fn ask(
         .map_err(|_| "the result of the backlog query could not be parsed")?;
     let counts: Counts = serde_json::from_value(value)
         .map_err(|_| "the result of the backlog query could not be parsed")?;
-    Ok(Tally::from(&counts))
+    Ok(LedgerSummary::from(&counts))
 }
 
 /// Issues the operator a client certificate from the store's CA. The certificate is never stored.
-async fn certificate(
+async fn issue_client_identity(
     ctx: &Context,
     store: &PrivacyDataStore,
     role: &str,
@@ -389,13 +389,13 @@ async fn certificate(
     let namespace = store.namespace().unwrap_or_default();
     let secrets: Api<Secret> = Api::namespaced(ctx.client.clone(), &namespace);
     let name = names::ca_secret(&store.name_any());
-    let secret = bounded("get the store's CA Secret", secrets.get_opt(&name))
+    let secret = call_api("get the store's CA Secret", secrets.get_opt(&name))
         .await?
         .context("the store's CA has not been created yet")?;
-    let signer = certificates::pair(&secret, certificates::keys::ACTIVE)?;
-    let pair = certificates::issue_for(Use::Client, &signer, role, &[], Timestamp::now())?;
+    let signer = certificates::read_cert_key_pair(&secret, certificates::keys::ACTIVE)?;
+    let pair = certificates::issue_certificate(CertificateUsage::Client, &signer, role, &[], Timestamp::now())?;
     Ok(ClientIdentity {
-        ca: certificates::bundle(&secret).into_bytes(),
+        ca: certificates::ca_bundle(&secret).into_bytes(),
         certificate: pair.certificate.into_bytes(),
         key: pair.key.into_bytes(),
     })

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::child_kinds::ChildKind;
-use super::validate::Lawful;
+use super::validate::ValidatedSpec;
 use super::{desk, pods};
 use crate::common::object_parts;
 use crate::common::settings::Settings;
@@ -33,7 +33,7 @@ pub const CONFIG_KEY: &str = "workflow.json";
 /// The inputs from which the child objects are built.
 pub struct BuildInput<'a> {
     pub workflow: &'a RightsWorkflow,
-    pub lawful: &'a Lawful<'a>,
+    pub validated: &'a ValidatedSpec<'a>,
     /// All Regions in the cluster.
     pub regions: &'a [Arc<Region>],
     pub settings: &'a Settings,
@@ -41,28 +41,28 @@ pub struct BuildInput<'a> {
     /// while the spec cannot be resolved.
     pub config: Option<String>,
     /// The CAs that sign the gateway's certificate, in PEM format.
-    pub authorities: &'a str,
+    pub ca_bundle: &'a str,
     /// The pull Secrets for the operator's image, which the pods also run.
     pub pull_secrets: &'a [SecretRef],
     /// Whether gateways and desks are scaled to zero.
-    pub closed: bool,
+    pub frontends_stopped: bool,
     /// Whether gateways and desks reject new requests. They still accept the calls that complete
     /// open ones.
-    pub ending: bool,
+    pub draining: bool,
 }
 
 /// Returns the labels that every object of a workflow carries.
 #[must_use]
-pub fn labels_of(workflow: &str, component: Option<&str>) -> BTreeMap<String, String> {
-    let mut all = BTreeMap::from([
+pub fn workflow_labels(workflow: &str, component: Option<&str>) -> BTreeMap<String, String> {
+    let mut result = BTreeMap::from([
         (
             labels::MANAGED_BY.to_owned(),
             labels::MANAGED_BY_VALUE.to_owned(),
         ),
         (labels::WORKFLOW.to_owned(), workflow.to_owned()),
     ]);
-    all.extend(component.map(|c| (labels::COMPONENT.to_owned(), c.to_owned())));
-    all
+    result.extend(component.map(|c| (labels::COMPONENT.to_owned(), c.to_owned())));
+    result
 }
 
 /// Returns the metadata of an object that the workflow owns.
@@ -70,7 +70,7 @@ pub fn labels_of(workflow: &str, component: Option<&str>) -> BTreeMap<String, St
 pub fn metadata(workflow: &RightsWorkflow, name: &str, component: Option<&str>) -> Value {
     json!({
         "name": name, "namespace": workflow.namespace().unwrap_or_default(),
-        "labels": labels_of(&workflow.name_any(), component),
+        "labels": workflow_labels(&workflow.name_any(), component),
         "ownerReferences": [{
             "apiVersion": format!("{GROUP}/{VERSION}"), "kind": "RightsWorkflow",
             "name": workflow.name_any(), "uid": workflow.uid().unwrap_or_default(),
@@ -82,7 +82,7 @@ pub fn metadata(workflow: &RightsWorkflow, name: &str, component: Option<&str>) 
 /// Returns the metadata of an object that outlives the workflow. The objects of a drill's shadow
 /// workflow keep their owner reference, so that nothing is left behind.
 #[must_use]
-pub fn metadata_of_kept(workflow: &RightsWorkflow, name: &str) -> Value {
+pub fn retained_metadata(workflow: &RightsWorkflow, name: &str) -> Value {
     let mut metadata = metadata(workflow, name, None);
     if let Value::Object(map) = &mut metadata
         && !workflow.is_twin()
@@ -95,9 +95,9 @@ pub fn metadata_of_kept(workflow: &RightsWorkflow, name: &str) -> Value {
 /// Returns the labels that select a component's pods, optionally in one region.
 #[must_use]
 pub fn selector(workflow: &str, component: &str, region: Option<&str>) -> Value {
-    let mut all = labels_of(workflow, Some(component));
-    all.extend(region.map(|r| (labels::REGION.to_owned(), r.to_owned())));
-    json!(all)
+    let mut match_labels = workflow_labels(workflow, Some(component));
+    match_labels.extend(region.map(|r| (labels::REGION.to_owned(), r.to_owned())));
+    json!(match_labels)
 }
 
 /// Returns all desired child objects, in creation order.
@@ -105,28 +105,28 @@ pub fn selector(workflow: &str, component: &str, region: Option<&str>) -> Value 
 pub fn children(input: &BuildInput<'_>) -> Vec<(ChildKind, DynamicObject)> {
     let workflow = input.workflow;
     let name = workflow.name_any();
-    let of = |name: &str, component: &str| metadata(workflow, name, Some(component));
+    let component_metadata = |name: &str, component: &str| metadata(workflow, name, Some(component));
     let (gateway, workers) = (names::gateway(&name), names::workers(&name));
-    let mut all = vec![
+    let mut objects = vec![
         (
             ChildKind::ServiceAccount,
-            json!({ "metadata": of(&gateway, GATEWAY), "automountServiceAccountToken": false }),
+            json!({ "metadata": component_metadata(&gateway, GATEWAY), "automountServiceAccountToken": false }),
         ),
         (
             ChildKind::ServiceAccount,
-            json!({ "metadata": of(&workers, WORKER), "automountServiceAccountToken": false }),
+            json!({ "metadata": component_metadata(&workers, WORKER), "automountServiceAccountToken": false }),
         ),
         (
             ChildKind::ConfigMap,
             json!({
-                "metadata": of(&names::gateway_ca(&name), GATEWAY),
-                "data": { "ca.crt": input.authorities },
+                "metadata": component_metadata(&names::gateway_ca(&name), GATEWAY),
+                "data": { "ca.crt": input.ca_bundle },
             }),
         ),
         (
             ChildKind::NetworkPolicy,
             json!({
-                "metadata": of(&gateway, GATEWAY),
+                "metadata": component_metadata(&gateway, GATEWAY),
                 "spec": {
                     "podSelector": { "matchLabels": selector(&name, GATEWAY, None) },
                     // Egress is unrestricted: the gateway needs the ledger and the API server,
@@ -146,7 +146,7 @@ pub fn children(input: &BuildInput<'_>) -> Vec<(ChildKind, DynamicObject)> {
         (
             ChildKind::NetworkPolicy,
             json!({
-                "metadata": of(&workers, WORKER),
+                "metadata": component_metadata(&workers, WORKER),
                 "spec": {
                     "podSelector": { "matchLabels": selector(&name, WORKER, None) },
                     // Egress is unrestricted, because targets can be anywhere.
@@ -158,25 +158,25 @@ pub fn children(input: &BuildInput<'_>) -> Vec<(ChildKind, DynamicObject)> {
         (
             ChildKind::Service,
             json!({
-                "metadata": of(&names::gateway_service(&name), GATEWAY),
+                "metadata": component_metadata(&names::gateway_service(&name), GATEWAY),
                 "spec": {
                     "type": "ClusterIP", "selector": selector(&name, GATEWAY, None),
                     "ports": [{
-                        "name": pods::HTTPS, "port": names::GATEWAY_PORT, "targetPort": pods::HTTPS, "protocol": "TCP",
+                        "name": pods::HTTPS_PORT_NAME, "port": names::GATEWAY_PORT, "targetPort": pods::HTTPS_PORT_NAME, "protocol": "TCP",
                     }],
                 },
             }),
         ),
         (
             ChildKind::PodDisruptionBudget,
-            budget(&of(&gateway, GATEWAY), &selector(&name, GATEWAY, None)),
+            pod_disruption_budget(&component_metadata(&gateway, GATEWAY), &selector(&name, GATEWAY, None)),
         ),
     ];
-    all.extend(desk::objects(input));
-    if input.settings.open_network {
+    objects.extend(desk::objects(input));
+    if input.settings.create_network_policies {
         // An Ingress-only policy leaves egress to the namespace's other policies, which may deny
         // it.
-        for (_, policy) in all
+        for (_, policy) in objects
             .iter_mut()
             .filter(|(kind, _)| *kind == ChildKind::NetworkPolicy)
         {
@@ -185,47 +185,47 @@ pub fn children(input: &BuildInput<'_>) -> Vec<(ChildKind, DynamicObject)> {
         }
     }
     if let Some(config) = &input.config {
-        all.push((
+        objects.push((
             ChildKind::ConfigMap,
             json!({ "metadata": metadata(workflow, &names::config(&name), None), "data": { CONFIG_KEY: config } }),
         ));
-        if !input.lawful.gateways.is_empty() {
-            all.push((ChildKind::Deployment, pods::gateway(input, config)));
+        if !input.validated.gateway_regions.is_empty() {
+            objects.push((ChildKind::Deployment, pods::gateway_deployment(input, config)));
         }
-        for pool in &input.lawful.pools {
-            all.push((ChildKind::Deployment, pods::worker(input, pool, config)));
+        for pool in &input.validated.pools {
+            objects.push((ChildKind::Deployment, pods::worker_deployment(input, pool, config)));
         }
     }
-    for pool in &input.lawful.pools {
-        all.push((
+    for pool in &input.validated.pools {
+        objects.push((
             ChildKind::PodDisruptionBudget,
-            budget(
-                &of(&names::worker(&name, &pool.region), WORKER),
+            pod_disruption_budget(
+                &component_metadata(&names::worker(&name, &pool.region), WORKER),
                 &selector(&name, WORKER, Some(&pool.region)),
             ),
         ));
     }
     let replicas = &workflow.spec.gateway.replicas;
-    if scaled(replicas) && !input.closed && !input.lawful.gateways.is_empty() {
-        all.push((
+    if is_autoscaled(replicas) && !input.frontends_stopped && !input.validated.gateway_regions.is_empty() {
+        objects.push((
             ChildKind::HorizontalPodAutoscaler,
-            autoscaler(&of(&gateway, GATEWAY), &gateway, replicas),
+            gateway_autoscaler(&component_metadata(&gateway, GATEWAY), &gateway, replicas),
         ));
     }
-    let place = |kind: ChildKind| ChildKind::ALL.iter().position(|k| *k == kind);
-    all.sort_by_key(|(kind, _)| place(*kind));
-    all.into_iter()
-        .map(|(kind, value)| (kind, object_parts::finish(&kind.resource(), value)))
+    let creation_order = |kind: ChildKind| ChildKind::ALL.iter().position(|k| *k == kind);
+    objects.sort_by_key(|(kind, _)| creation_order(*kind));
+    objects.into_iter()
+        .map(|(kind, value)| (kind, object_parts::to_hashed_object(&kind.resource(), value)))
         .collect()
 }
 
 /// Returns whether a HorizontalPodAutoscaler controls the number of gateways.
 #[must_use]
-pub fn scaled(replicas: &ReplicaRange) -> bool {
+pub fn is_autoscaled(replicas: &ReplicaRange) -> bool {
     replicas.min < replicas.max
 }
 
-pub(super) fn budget(metadata: &Value, selector: &Value) -> Value {
+pub(super) fn pod_disruption_budget(metadata: &Value, selector: &Value) -> Value {
     json!({
         "metadata": metadata,
         "spec": { "maxUnavailable": 1, "selector": { "matchLabels": selector } },
@@ -234,7 +234,7 @@ pub(super) fn budget(metadata: &Value, selector: &Value) -> Value {
 
 /// Builds an HPA that scales up within seconds and scales down slowly, because bursts tend to
 /// recur.
-fn autoscaler(metadata: &Value, gateway: &str, replicas: &ReplicaRange) -> Value {
+fn gateway_autoscaler(metadata: &Value, gateway: &str, replicas: &ReplicaRange) -> Value {
     json!({
         "metadata": metadata,
         "spec": {
@@ -260,7 +260,7 @@ fn autoscaler(metadata: &Value, gateway: &str, replicas: &ReplicaRange) -> Value
 
 /// Returns the parent directory of a file path inside a pod.
 #[must_use]
-pub fn folder(path: &'static str) -> &'static str {
+pub fn parent_dir(path: &'static str) -> &'static str {
     Path::new(path)
         .parent()
         .and_then(Path::to_str)

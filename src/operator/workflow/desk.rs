@@ -12,13 +12,13 @@ use jiff::tz::TimeZone;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
-use super::build::{BuildInput, DESK, budget, folder, labels_of, metadata, selector};
+use super::build::{BuildInput, DESK, pod_disruption_budget, parent_dir, workflow_labels, metadata, selector};
 use super::child_kinds::ChildKind;
-use super::keys::wanted;
-use super::observe::Observed;
-use super::pods::{self, Process};
+use super::keys::required_days;
+use super::observe::ObservedState;
+use super::pods::{self, ComponentSpec};
 use super::step::Step;
-use super::targets::lacking;
+use super::targets::missing_key_message;
 use crate::common::object_parts;
 use domicile_api::labels;
 use domicile_api::names::rights::{self as names, paths};
@@ -27,17 +27,17 @@ use domicile_api::rights_desk::{DeskSpec, files};
 use domicile_api::rights_targets::SecretKeyRef;
 
 /// The spec fields that only affect the Deployment, and are omitted from the desk's configuration.
-const OF_PODS: [&str; 4] = ["replicas", "resources", "tolerations", "priorityClassName"];
+const DEPLOYMENT_ONLY_FIELDS: [&str; 4] = ["replicas", "resources", "tolerations", "priorityClassName"];
 
 /// Returns the host name in the desk's external URL.
 #[must_use]
-pub fn host(desk: &DeskSpec) -> Option<&str> {
+pub fn external_host(desk: &DeskSpec) -> Option<&str> {
     let origin = desk.origin()?.strip_prefix("https://")?;
     origin.split(':').next()
 }
 
 /// Returns the names of the Secrets that the desk's spec references.
-pub fn secrets(desk: &DeskSpec) -> impl Iterator<Item = &str> {
+pub fn referenced_secrets(desk: &DeskSpec) -> impl Iterator<Item = &str> {
     let keys = desk.credentials().into_iter();
     let certificate = desk.certificate_from.iter();
     keys.map(|(_, key)| key.name.as_str())
@@ -46,7 +46,7 @@ pub fn secrets(desk: &DeskSpec) -> impl Iterator<Item = &str> {
 
 /// Returns a message that lists the missing Secrets and keys, if there are any.
 #[must_use]
-pub fn lacks(observed: &Observed) -> Option<String> {
+pub fn missing_credentials(observed: &ObservedState) -> Option<String> {
     let desk = observed.workflow.spec.desk.as_ref()?;
     let mut keys: Vec<SecretKeyRef> = desk
         .credentials()
@@ -59,27 +59,27 @@ pub fn lacks(observed: &Observed) -> Option<String> {
             key: key.to_owned(),
         }));
     }
-    let why = keys
+    let causes = keys
         .iter()
-        .filter_map(|key| lacking(&observed.named_secrets, key));
+        .filter_map(|key| missing_key_message(&observed.referenced_secrets, key));
     // Deduplicate, so that a missing Secret is reported once and not for each key.
-    let why: BTreeSet<String> = why.collect();
-    let why: Vec<String> = why.into_iter().collect();
-    (!why.is_empty()).then(|| format!("the desk is missing credentials: {}", why.join("; ")))
+    let causes: BTreeSet<String> = causes.collect();
+    let causes: Vec<String> = causes.into_iter().collect();
+    (!causes.is_empty()).then(|| format!("the desk is missing credentials: {}", causes.join("; ")))
 }
 
 /// Returns a step that renews the cookie keys, if needed. Yesterday's key is kept because a session
 /// lasts for hours.
 #[must_use]
-pub fn cookie_keys(observed: &Observed, now: Timestamp) -> Option<Step> {
+pub fn plan_cookie_keys(observed: &ObservedState, now: Timestamp) -> Option<Step> {
     observed.workflow.spec.desk.as_ref()?;
-    let mut epochs: BTreeSet<Date> = wanted(now);
+    let mut epochs: BTreeSet<Date> = required_days(now);
     epochs.extend(now.to_zoned(TimeZone::UTC).date().yesterday());
-    let whole = observed
+    let up_to_date = observed
         .cookie_keys
         .as_ref()
-        .is_some_and(|seen| seen.hash && seen.damaged.is_empty() && seen.epochs == epochs);
-    (!whole).then_some(Step::RenewCookieKeys { epochs })
+        .is_some_and(|inventory| inventory.has_hash_key && inventory.damaged.is_empty() && inventory.epochs == epochs);
+    (!up_to_date).then_some(Step::RenewCookieKeys { epochs })
 }
 
 /// Returns the desk's desired objects, other than Secrets.
@@ -90,35 +90,35 @@ pub fn objects(input: &BuildInput<'_>) -> Vec<(ChildKind, Value)> {
         return Vec::new();
     };
     let name = workflow.name_any();
-    let own = metadata(workflow, &names::desk(&name), Some(DESK));
-    let pods = selector(&name, DESK, None);
+    let desk_metadata = metadata(workflow, &names::desk(&name), Some(DESK));
+    let pod_selector = selector(&name, DESK, None);
     let service = metadata(workflow, &names::desk_service(&name), Some(DESK));
-    let mut pages = json!({ "ports": [object_parts::port_rule(names::DESK_PORT)] });
+    let mut https_rule = json!({ "ports": [object_parts::port_rule(names::DESK_PORT)] });
     if desk.url.is_none() {
         // Without an external URL, allow only this namespace. With one, users sign in through an
         // Ingress controller, which can run anywhere.
-        pages["from"] = json!([{ "podSelector": {} }]);
+        https_rule["from"] = json!([{ "podSelector": {} }]);
     }
-    let mut all = vec![
+    let mut objects = vec![
         (
             ChildKind::ServiceAccount,
-            json!({ "metadata": own, "automountServiceAccountToken": false }),
+            json!({ "metadata": desk_metadata, "automountServiceAccountToken": false }),
         ),
         (
             ChildKind::ConfigMap,
-            json!({ "metadata": own, "data": { files::SPEC: told(desk).to_string() } }),
+            json!({ "metadata": desk_metadata, "data": { files::SPEC: desk_config(desk).to_string() } }),
         ),
         (
             ChildKind::NetworkPolicy,
             json!({
-                "metadata": own,
+                "metadata": desk_metadata,
                 "spec": {
-                    "podSelector": { "matchLabels": pods },
+                    "podSelector": { "matchLabels": pod_selector },
                     // Egress is unrestricted: the desk needs the ledger, the API server and the
                     // identity provider.
                     "policyTypes": ["Ingress"],
                     "ingress": [
-                        pages,
+                        https_rule,
                         { "ports": [object_parts::port_rule(HTTP_PORT)] },
                     ],
                 },
@@ -129,53 +129,53 @@ pub fn objects(input: &BuildInput<'_>) -> Vec<(ChildKind, Value)> {
             json!({
                 "metadata": service,
                 "spec": {
-                    "type": "ClusterIP", "selector": pods,
+                    "type": "ClusterIP", "selector": pod_selector,
                     "ports": [{
-                        "name": pods::HTTPS, "port": names::DESK_PORT, "targetPort": pods::HTTPS, "protocol": "TCP",
+                        "name": pods::HTTPS_PORT_NAME, "port": names::DESK_PORT, "targetPort": pods::HTTPS_PORT_NAME, "protocol": "TCP",
                     }],
                 },
             }),
         ),
-        (ChildKind::PodDisruptionBudget, budget(&own, &pods)),
+        (ChildKind::PodDisruptionBudget, pod_disruption_budget(&desk_metadata, &pod_selector)),
     ];
     if let Some(config) = &input.config
-        && !input.lawful.gateways.is_empty()
+        && !input.validated.gateway_regions.is_empty()
     {
-        all.push((ChildKind::Deployment, deployment(input, desk, config)));
+        objects.push((ChildKind::Deployment, deployment(input, desk, config)));
     }
-    all
+    objects
 }
 
 /// Returns the configuration that the desk process reads.
-fn told(desk: &DeskSpec) -> Value {
-    let mut told = json!(desk);
-    if let Value::Object(fields) = &mut told {
-        fields.retain(|name, _| !OF_PODS.contains(&name.as_str()));
+fn desk_config(desk: &DeskSpec) -> Value {
+    let mut config = json!(desk);
+    if let Value::Object(fields) = &mut config {
+        fields.retain(|name, _| !DEPLOYMENT_ONLY_FIELDS.contains(&name.as_str()));
     }
-    told
+    config
 }
 
 fn deployment(input: &BuildInput<'_>, desk: &DeskSpec, config: &str) -> Value {
     let name = input.workflow.name_any();
     let mut volumes = vec![
-        ("config", pods::config_volume(&name), folder(paths::CONFIG)),
-        ("tls", pods::secret(&names::desk_tls(&name)), paths::TLS),
+        ("config", pods::config_volume(&name), parent_dir(paths::CONFIG)),
+        ("tls", pods::secret_volume(&names::desk_tls(&name)), paths::TLS),
         // The desk needs the workflow's keys to display a data subject's identifiers.
-        ("keys", pods::secret(&names::keys(&name)), paths::KEYS),
+        ("keys", pods::secret_volume(&names::keys(&name)), paths::KEYS),
         (
             "serving",
-            pods::secret(&names::desk_serving(&name)),
+            pods::secret_volume(&names::desk_serving(&name)),
             paths::SERVING,
         ),
         (
             "cookie-keys",
-            pods::secret(&names::desk_cookie_keys(&name)),
+            pods::secret_volume(&names::desk_cookie_keys(&name)),
             paths::COOKIE_KEYS,
         ),
-        ("desk", files_of(&name, desk), paths::DESK),
+        ("desk", config_and_credentials_volume(&name, desk), paths::DESK),
     ];
     if let Some(from) = &desk.certificate_from {
-        let mut certificate = pods::secret(&from.secret_ref.name);
+        let mut certificate = pods::secret_volume(&from.secret_ref.name);
         // Until this Secret exists, the desk serves the certificate that the operator issued.
         certificate["secret"]["optional"] = json!(true);
         volumes.push(("certificate", certificate, paths::DESK_CERTIFICATE));
@@ -188,56 +188,56 @@ fn deployment(input: &BuildInput<'_>, desk: &DeskSpec, config: &str) -> Value {
     }
     let ports = [("--https", names::DESK_PORT), ("--http", HTTP_PORT)];
     let mut command = vec!["desk"];
-    if input.ending {
+    if input.draining {
         command.push("--no-new-requests");
     }
-    let regions: Vec<&str> = input.lawful.gateways.iter().map(String::as_str).collect();
-    let mut pod = pods::pod(
+    let regions: Vec<&str> = input.validated.gateway_regions.iter().map(String::as_str).collect();
+    let mut pod = pods::pod_spec(
         input,
-        &Process {
+        &ComponentSpec {
             component: DESK,
-            account: &names::desk(&name),
-            command: pods::listening(input, &command, &ports),
+            service_account: &names::desk(&name),
+            command: pods::container_command(input, &command, &ports),
             ports: json!([
-                { "name": pods::HTTPS, "containerPort": names::DESK_PORT, "protocol": "TCP" },
+                { "name": pods::HTTPS_PORT_NAME, "containerPort": names::DESK_PORT, "protocol": "TCP" },
                 { "name": HTTP_PORT_NAME, "containerPort": HTTP_PORT, "protocol": "TCP" },
             ]),
             resources: desk.resources.as_ref(),
-            grace: pods::GATEWAY_GRACE,
+            grace_seconds: pods::GATEWAY_GRACE_SECONDS,
             // The desk authorizes users through the API server.
-            token: true,
+            mount_token: true,
         },
         &regions,
         &volumes,
     );
-    object_parts::schedule(
+    object_parts::set_scheduling(
         &mut pod,
         &desk.tolerations,
         desk.priority_class_name.as_deref(),
     );
-    let spread = |key: &str| pods::spread(&name, DESK, key);
+    let spread = |key: &str| pods::spread_constraint(&name, DESK, key);
     pod["topologySpreadConstraints"] = json!([
         spread(labels::NODE_REGION),
         spread(labels::NODE_ZONE),
         spread(labels::NODE_HOSTNAME),
     ]);
     // The desk reads its configuration only at startup, so include it in the pod template hash.
-    let mut read: Value = serde_json::from_str(config).unwrap_or_default();
-    read["desk"] = told(desk);
+    let mut hashed_config: Value = serde_json::from_str(config).unwrap_or_default();
+    hashed_config["desk"] = desk_config(desk);
     pods::deployment(
         input.workflow,
         &names::desk(&name),
-        &labels_of(&name, Some(DESK)),
+        &workflow_labels(&name, Some(DESK)),
         // The desk also accepts new requests, so it stops whenever the gateways do.
-        Some(if input.closed { 0 } else { desk.replicas }),
-        &read.to_string(),
+        Some(if input.frontends_stopped { 0 } else { desk.replicas }),
+        &hashed_config.to_string(),
         &pod,
     )
 }
 
 /// Returns a projected volume with the desk's configuration and credentials. The Secrets are
 /// optional, so that the desk can start and report what is missing.
-fn files_of(workflow: &str, desk: &DeskSpec) -> Value {
+fn config_and_credentials_volume(workflow: &str, desk: &DeskSpec) -> Value {
     let mut by_secret: BTreeMap<&str, Vec<Value>> = BTreeMap::new();
     for (file, key) in desk.credentials() {
         let item = json!({ "key": key.key, "path": file });
@@ -246,7 +246,7 @@ fn files_of(workflow: &str, desk: &DeskSpec) -> Value {
     let secrets = by_secret.into_iter().map(
         |(name, items)| json!({ "secret": { "name": name, "items": items, "optional": true } }),
     );
-    let told = json!({ "configMap": { "name": names::desk(workflow) } });
-    let sources: Vec<Value> = std::iter::once(told).chain(secrets).collect();
+    let config_source = json!({ "configMap": { "name": names::desk(workflow) } });
+    let sources: Vec<Value> = std::iter::once(config_source).chain(secrets).collect();
     json!({ "projected": { "defaultMode": 0o440, "sources": sources } })
 }

@@ -12,8 +12,8 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use rand::RngCore;
 
-use super::keys::{BYTES, HASH, day, epoch};
-use super::step::Accepted;
+use super::keys::{KEY_LEN, HASH_KEY, parse_daily_key_name, daily_key_name};
+use super::step::AcceptedKeyLoss;
 use domicile_api::labels;
 
 /// Secret data: key material by key name.
@@ -21,56 +21,56 @@ pub type NamedKeys = BTreeMap<String, ByteString>;
 
 /// Generates a hash key and a daily key for each of `epochs`.
 #[must_use]
-pub fn of(epochs: &BTreeSet<Date>) -> NamedKeys {
-    let mut keys = NamedKeys::from([(HASH.to_owned(), random())]);
-    fill(&mut keys, epochs);
+pub fn generate(epochs: &BTreeSet<Date>) -> NamedKeys {
+    let mut keys = NamedKeys::from([(HASH_KEY.to_owned(), random_key())]);
+    insert_missing(&mut keys, epochs);
     keys
 }
 
 /// Generates the daily keys for `epochs` that do not exist yet.
-pub fn add(secret: &mut Secret, epochs: &BTreeSet<Date>) {
-    fill(secret.data.get_or_insert_default(), epochs);
+pub fn add_daily_keys(secret: &mut Secret, epochs: &BTreeSet<Date>) {
+    insert_missing(secret.data.get_or_insert_default(), epochs);
 }
 
 /// Returns a hash key and the daily keys for exactly `epochs`, reusing the valid ones in
 /// `existing`.
 #[must_use]
-pub fn renewed(there: Option<NamedKeys>, epochs: &BTreeSet<Date>) -> NamedKeys {
-    let mut keys = there.unwrap_or_default();
+pub fn rotate(existing: Option<NamedKeys>, epochs: &BTreeSet<Date>) -> NamedKeys {
+    let mut keys = existing.unwrap_or_default();
     keys.retain(|name, key| {
-        let wanted = name == HASH || day(name).is_some_and(|day| epochs.contains(&day));
-        wanted && key.0.len() == BYTES
+        let is_desired = name == HASH_KEY || parse_daily_key_name(name).is_some_and(|day| epochs.contains(&day));
+        is_desired && key.0.len() == KEY_LEN
     });
-    keys.entry(HASH.to_owned()).or_insert_with(random);
-    fill(&mut keys, epochs);
+    keys.entry(HASH_KEY.to_owned()).or_insert_with(random_key);
+    insert_missing(&mut keys, epochs);
     keys
 }
 
-pub fn destroy(secret: &mut Secret, epochs: &BTreeSet<Date>) {
+pub fn destroy_daily_keys(secret: &mut Secret, epochs: &BTreeSet<Date>) {
     let keys = secret.data.get_or_insert_default();
-    keys.retain(|name, _| !day(name).is_some_and(|day| epochs.contains(&day)));
+    keys.retain(|name, _| !parse_daily_key_name(name).is_some_and(|day| epochs.contains(&day)));
 }
 
 /// Replaces lost or corrupt keys with new ones, and records the administrator's acceptance of the
 /// loss on the Secret.
-pub fn mend(
+pub fn replace_lost_keys(
     secret: &mut Secret,
     damaged: &BTreeSet<String>,
     epochs: &BTreeSet<Date>,
-    accepted: &Accepted,
+    accepted: &AcceptedKeyLoss,
 ) {
-    let whole = |key: &ByteString| key.0.len() == BYTES;
+    let is_valid = |key: &ByteString| key.0.len() == KEY_LEN;
     let keys = secret.data.get_or_insert_default();
-    keys.retain(|name, key| !damaged.contains(name) && (name != HASH || whole(key)));
-    keys.entry(HASH.to_owned()).or_insert_with(random);
-    fill(keys, epochs);
-    secret.annotations_mut().extend(annotations(accepted));
+    keys.retain(|name, key| !damaged.contains(name) && (name != HASH_KEY || is_valid(key)));
+    keys.entry(HASH_KEY.to_owned()).or_insert_with(random_key);
+    insert_missing(keys, epochs);
+    secret.annotations_mut().extend(loss_annotations(accepted));
 }
 
 /// Returns the annotations that record an accepted key loss on the Secret.
 #[must_use]
-pub fn annotations(accepted: &Accepted) -> BTreeMap<String, String> {
-    let word = (labels::ACCEPT_LOST_KEYS.to_owned(), accepted.word.clone());
+pub fn loss_annotations(accepted: &AcceptedKeyLoss) -> BTreeMap<String, String> {
+    let code = (labels::ACCEPT_LOST_KEYS.to_owned(), accepted.confirmation_code.clone());
     let lost_at = accepted.lost_at.map(|at| at.to_string());
     let lost_at = lost_at.map(|at| (labels::KEYS_LOST_AT.to_owned(), at));
     let lost_days = (!accepted.lost_days.is_empty()).then(|| {
@@ -79,37 +79,37 @@ pub fn annotations(accepted: &Accepted) -> BTreeMap<String, String> {
         let days = serde_json::Value::Object(days.collect());
         (labels::LOST_DAYS.to_owned(), days.to_string())
     });
-    std::iter::once(word)
+    std::iter::once(code)
         .chain(lost_at)
         .chain(lost_days)
         .collect()
 }
 
-fn fill(keys: &mut NamedKeys, epochs: &BTreeSet<Date>) {
+fn insert_missing(keys: &mut NamedKeys, epochs: &BTreeSet<Date>) {
     for day in epochs {
-        keys.entry(epoch(*day)).or_insert_with(random);
+        keys.entry(daily_key_name(*day)).or_insert_with(random_key);
     }
 }
 
-fn random() -> ByteString {
-    let mut bytes = vec![0u8; BYTES];
+fn random_key() -> ByteString {
+    let mut bytes = vec![0u8; KEY_LEN];
     rand::rng().fill_bytes(&mut bytes);
     ByteString(bytes)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::keys::KeysSeen;
+    use super::super::keys::KeyInventory;
     use super::*;
 
-    fn days(all: &[&str]) -> BTreeSet<Date> {
-        all.iter().map(|d| d.parse().unwrap()).collect()
+    fn days(dates: &[&str]) -> BTreeSet<Date> {
+        dates.iter().map(|d| d.parse().unwrap()).collect()
     }
 
     #[test]
-    fn mending_leaves_whole_keys_and_keeps_the_decision_with_them() {
+    fn replacing_lost_keys_keeps_valid_keys_and_records_acceptance() {
         let mut secret = Secret {
-            data: Some(of(&days(&["2026-12-04", "2026-12-05"]))),
+            data: Some(generate(&days(&["2026-12-04", "2026-12-05"]))),
             ..Secret::default()
         };
         let before = secret.data.clone().unwrap();
@@ -118,8 +118,8 @@ mod tests {
             keys.insert(name.to_owned(), ByteString(vec![7; 31]));
         };
         damage(&mut secret, "epoch-2026-12-05");
-        let accepted = Accepted {
-            word: "KeysDamaged@2026-12-05T10:00:00Z".into(),
+        let accepted = AcceptedKeyLoss {
+            confirmation_code: "KeysDamaged@2026-12-05T10:00:00Z".into(),
             lost_at: Some("2026-12-05T10:01:00.25Z".parse().unwrap()),
             lost_days: [(
                 "2026-12-05".parse().unwrap(),
@@ -128,31 +128,31 @@ mod tests {
             .into(),
         };
         let damaged = ["epoch-2026-12-05".to_owned()].into();
-        let wanted = days(&["2026-12-05", "2026-12-06"]);
-        mend(&mut secret, &damaged, &wanted, &accepted);
+        let desired = days(&["2026-12-05", "2026-12-06"]);
+        replace_lost_keys(&mut secret, &damaged, &desired, &accepted);
         let after = secret.data.clone().unwrap();
         assert_eq!(after["hash"], before["hash"]);
         assert_eq!(after["epoch-2026-12-04"], before["epoch-2026-12-04"]);
         assert_ne!(after["epoch-2026-12-05"], before["epoch-2026-12-05"]);
-        let seen = KeysSeen::of(&secret);
-        assert!(seen.hash && seen.damaged.is_empty() && seen.epochs.len() == 3);
-        assert_eq!(seen.lost_at, accepted.lost_at);
-        assert_eq!(seen.lost_days, accepted.lost_days);
-        assert_eq!(seen.accepted, Some(accepted.word.clone()));
+        let inventory = KeyInventory::from_secret(&secret);
+        assert!(inventory.has_hash_key && inventory.damaged.is_empty() && inventory.epochs.len() == 3);
+        assert_eq!(inventory.lost_at, accepted.lost_at);
+        assert_eq!(inventory.lost_days, accepted.lost_days);
+        assert_eq!(inventory.accepted_code, Some(accepted.confirmation_code.clone()));
 
         damage(&mut secret, "hash");
-        mend(&mut secret, &BTreeSet::new(), &wanted, &accepted);
-        let mended = secret.data.clone().unwrap();
-        assert_eq!(mended["hash"].0.len(), BYTES);
-        assert_eq!(mended["epoch-2026-12-05"], after["epoch-2026-12-05"]);
+        replace_lost_keys(&mut secret, &BTreeSet::new(), &desired, &accepted);
+        let repaired = secret.data.clone().unwrap();
+        assert_eq!(repaired["hash"].0.len(), KEY_LEN);
+        assert_eq!(repaired["epoch-2026-12-05"], after["epoch-2026-12-05"]);
     }
 
     #[test]
-    fn renewing_leaves_the_keys_of_days_that_are_wanted_still() {
-        let first = renewed(None, &days(&["2026-12-04", "2026-12-05"]));
+    fn rotation_keeps_keys_that_are_still_needed() {
+        let first = rotate(None, &days(&["2026-12-04", "2026-12-05"]));
         let mut damaged = first.clone();
         damaged.insert("note".into(), ByteString(vec![7]));
-        let second = renewed(Some(damaged), &days(&["2026-12-05", "2026-12-06"]));
+        let second = rotate(Some(damaged), &days(&["2026-12-05", "2026-12-06"]));
         let names: Vec<&str> = second.keys().map(String::as_str).collect();
         assert_eq!(names, ["epoch-2026-12-05", "epoch-2026-12-06", "hash"]);
         for name in ["epoch-2026-12-05", "hash"] {
@@ -161,11 +161,11 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_hash_is_not_made_by_the_way() {
+    fn adding_daily_keys_does_not_create_hash_key() {
         let mut secret = Secret::default();
-        add(&mut secret, &days(&["2026-12-04"]));
-        assert!(!secret.data.as_ref().unwrap().contains_key(HASH));
-        destroy(&mut secret, &days(&["2026-12-04"]));
+        add_daily_keys(&mut secret, &days(&["2026-12-04"]));
+        assert!(!secret.data.as_ref().unwrap().contains_key(HASH_KEY));
+        destroy_daily_keys(&mut secret, &days(&["2026-12-04"]));
         assert!(secret.data.unwrap().is_empty());
     }
 }

@@ -17,24 +17,24 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::lost_keys::KeyLoss;
 use super::step::Step;
-use super::tally::TallyReading;
+use super::tally::LedgerState;
 use domicile_api::labels;
 
 /// The name of the key that hashes identifiers, so that a data subject can be recognized again.
-pub const HASH: &str = "hash";
+pub const HASH_KEY: &str = "hash";
 /// The name prefix of daily keys.
-pub const EPOCH: &str = "epoch-";
+pub const DAILY_KEY_PREFIX: &str = "epoch-";
 /// The length of a key, in bytes.
-pub const BYTES: usize = 32;
+pub const KEY_LEN: usize = 32;
 /// The minimum age of a daily key before it is destroyed. Clocks differ, and in-flight requests may
 /// still be encrypted with it.
-const KEPT_DAYS: i64 = 2;
+const MIN_RETENTION_DAYS: i64 = 2;
 
 /// Describes the content of a keys Secret, without the key material.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct KeysSeen {
+pub struct KeyInventory {
     /// Whether the hash key is present and valid.
-    pub hash: bool,
+    pub has_hash_key: bool,
     /// The days that have a valid key.
     pub epochs: BTreeSet<Date>,
     /// The names of entries that have the wrong length or an unrecognized name.
@@ -45,61 +45,61 @@ pub struct KeysSeen {
     /// Like `lost_at`, but for individual days whose keys were lost.
     pub lost_days: BTreeMap<Date, Timestamp>,
     /// The confirmation code with which the loss was accepted.
-    pub accepted: Option<String>,
+    pub accepted_code: Option<String>,
     /// The resource version of the Secret.
     pub version: String,
 }
 
-impl KeysSeen {
+impl KeyInventory {
     #[must_use]
-    pub fn of(secret: &Secret) -> Self {
-        let said = |annotation: &str| secret.annotations().get(annotation);
-        let mut seen = Self {
-            lost_at: said(labels::KEYS_LOST_AT).and_then(|at| at.parse().ok()),
-            lost_days: said(labels::LOST_DAYS)
+    pub fn from_secret(secret: &Secret) -> Self {
+        let get_annotation = |annotation: &str| secret.annotations().get(annotation);
+        let mut inventory = Self {
+            lost_at: get_annotation(labels::KEYS_LOST_AT).and_then(|at| at.parse().ok()),
+            lost_days: get_annotation(labels::LOST_DAYS)
                 .and_then(|days| serde_json::from_str(days).ok())
                 .unwrap_or_default(),
-            accepted: said(labels::ACCEPT_LOST_KEYS).cloned(),
+            accepted_code: get_annotation(labels::ACCEPT_LOST_KEYS).cloned(),
             version: secret.resource_version().unwrap_or_default(),
             ..Self::default()
         };
         for (name, bytes) in secret.data.iter().flatten() {
-            let whole = bytes.0.len() == BYTES;
-            match (name.as_str(), day(name)) {
-                (HASH, _) if whole => seen.hash = true,
-                (_, Some(day)) if whole => {
-                    seen.epochs.insert(day);
+            let is_valid = bytes.0.len() == KEY_LEN;
+            match (name.as_str(), parse_daily_key_name(name)) {
+                (HASH_KEY, _) if is_valid => inventory.has_hash_key = true,
+                (_, Some(day)) if is_valid => {
+                    inventory.epochs.insert(day);
                 }
                 _ => {
-                    seen.damaged.insert(name.clone());
+                    inventory.damaged.insert(name.clone());
                 }
             }
         }
-        seen
+        inventory
     }
 }
 
 /// Returns the name of a daily key in the Secret.
 #[must_use]
-pub fn epoch(day: Date) -> String {
-    format!("{EPOCH}{day}")
+pub fn daily_key_name(day: Date) -> String {
+    format!("{DAILY_KEY_PREFIX}{day}")
 }
 
 /// Returns the day that a daily key's name refers to.
 #[must_use]
-pub fn day(name: &str) -> Option<Date> {
-    let day: Date = name.strip_prefix(EPOCH)?.parse().ok()?;
+pub fn parse_daily_key_name(name: &str) -> Option<Date> {
+    let day: Date = name.strip_prefix(DAILY_KEY_PREFIX)?.parse().ok()?;
     // Accept only the canonical format.
-    (epoch(day) == name).then_some(day)
+    (daily_key_name(day) == name).then_some(day)
 }
 
 /// Whether the keys that the workflow needs are available.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyPresence {
     /// The keys exist, or the planned steps create them.
-    There,
+    Present,
     /// Unknown until the ledger has been read.
-    Waits,
+    AwaitingLedger,
     /// Required keys are lost, and an administrator must act.
     Lost(KeyLoss),
 }
@@ -107,7 +107,7 @@ pub enum KeyPresence {
 /// Returns the days that need a key: today and tomorrow (UTC). Tomorrow's key is created in advance
 /// because a Secret update takes a minute or two to reach the pods.
 #[must_use]
-pub fn wanted(now: Timestamp) -> BTreeSet<Date> {
+pub fn required_days(now: Timestamp) -> BTreeSet<Date> {
     let today = now.to_zoned(TimeZone::UTC).date();
     std::iter::once(today)
         .chain(today.checked_add(1.day()).ok())
@@ -116,46 +116,46 @@ pub fn wanted(now: Timestamp) -> BTreeSet<Date> {
 
 /// Appends the steps that create, add or destroy keys, and returns whether the required keys are
 /// available.
-pub fn keep(
-    seen: Option<&KeysSeen>,
-    reading: &TallyReading,
+pub fn plan_keys(
+    inventory: Option<&KeyInventory>,
+    ledger: &LedgerState,
     now: Timestamp,
     steps: &mut Vec<Step>,
 ) -> KeyPresence {
-    let wanted = wanted(now);
-    let Some(seen) = seen else {
+    let required = required_days(now);
+    let Some(inventory) = inventory else {
         // Only a current read proves that the ledger is empty and that new keys are safe to create.
-        let fresh = matches!(reading, TallyReading::Known(_));
-        return match reading.tally() {
-            Some(tally) if tally.empty && fresh => {
+        let fresh = matches!(ledger, LedgerState::Known(_));
+        return match ledger.summary() {
+            Some(summary) if summary.empty && fresh => {
                 steps.push(Step::CreateKeys {
-                    epochs: wanted,
+                    epochs: required,
                     accepted: None,
                 });
-                KeyPresence::There
+                KeyPresence::Present
             }
-            Some(tally) if !tally.empty => KeyPresence::Lost(KeyLoss::Whole),
-            _ => KeyPresence::Waits,
+            Some(summary) if !summary.empty => KeyPresence::Lost(KeyLoss::Total),
+            _ => KeyPresence::AwaitingLedger,
         };
     };
-    let loss = KeyLoss::of(seen, reading.tally());
-    let outcome = loss.clone().map_or(KeyPresence::There, KeyPresence::Lost);
+    let loss = KeyLoss::detect(inventory, ledger.summary());
+    let outcome = loss.clone().map_or(KeyPresence::Present, KeyPresence::Lost);
     // Never recreate a lost key under the same name: it would be impossible to tell which of the
     // two a request was encrypted with.
-    let lost = |day: &Date| loss.as_ref().is_some_and(|l| l.names(*day));
-    let missing: BTreeSet<Date> = wanted
-        .difference(&seen.epochs)
-        .filter(|day| !lost(day))
+    let is_lost = |day: &Date| loss.as_ref().is_some_and(|l| l.includes_day(*day));
+    let missing: BTreeSet<Date> = required
+        .difference(&inventory.epochs)
+        .filter(|day| !is_lost(day))
         .copied()
         .collect();
-    let version = seen.version.clone();
+    let version = inventory.version.clone();
     if !missing.is_empty() {
-        if matches!(reading, TallyReading::Never) {
+        if matches!(ledger, LedgerState::Unread) {
             // An older backup of the Secret may have been restored. Wait for the ledger to show
             // whether requests were encrypted with the missing keys.
             return outcome;
         }
-        steps.push(Step::AddEpochs {
+        steps.push(Step::AddDailyKeys {
             epochs: missing,
             version,
         });
@@ -163,20 +163,20 @@ pub fn keep(
         return outcome;
     }
     // Destroy keys only on the basis of a current read of the ledger.
-    if let TallyReading::Known(tally) = reading {
+    if let LedgerState::Known(summary) = ledger {
         let today = now.to_zoned(TimeZone::UTC).date();
-        let old = |day: &Date| {
-            day.checked_add(KEPT_DAYS.days())
-                .is_ok_and(|until| until <= today)
+        let is_expired = |day: &Date| {
+            day.checked_add(MIN_RETENTION_DAYS.days())
+                .is_ok_and(|expires_on| expires_on <= today)
         };
-        let unused: BTreeSet<Date> = seen
+        let unused: BTreeSet<Date> = inventory
             .epochs
             .iter()
-            .filter(|day| old(day) && !tally.epochs.contains(*day))
+            .filter(|day| is_expired(day) && !summary.epochs.contains(*day))
             .copied()
             .collect();
         if !unused.is_empty() {
-            steps.push(Step::DestroyEpochs {
+            steps.push(Step::DestroyDailyKeys {
                 epochs: unused,
                 version,
             });

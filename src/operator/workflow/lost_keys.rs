@@ -16,27 +16,27 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt;
 
-use super::keys::{self, EPOCH, HASH, KeysSeen};
-use super::observe::Observed;
-use super::step::{Accepted, Step};
-use super::tally::{Tally, TallyReading};
+use super::keys::{self, DAILY_KEY_PREFIX, HASH_KEY, KeyInventory};
+use super::observe::ObservedState;
+use super::step::{AcceptedKeyLoss, Step};
+use super::tally::{LedgerSummary, LedgerState};
 use crate::common::policy_use::Problem;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::names::rights as names;
 use domicile_api::{RightsWorkflow, labels};
 
 /// The maximum number of names listed in a message.
-const NAMED: usize = 5;
+const MAX_LISTED_NAMES: usize = 5;
 /// The tolerated clock skew between a gateway and the ledger around midnight.
-const CLOCKS: SignedDuration = SignedDuration::from_mins(1);
+const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(1);
 
 /// The extent of a key loss.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyLoss {
     /// The whole Secret is missing.
-    Whole,
+    Total,
     /// Some of the Secret's keys are missing or corrupt.
-    Part {
+    Partial {
         /// Whether the hash key is lost.
         hash: bool,
         /// The days that have open requests but no key.
@@ -50,23 +50,23 @@ pub enum KeyLoss {
 impl KeyLoss {
     /// Returns the loss in an existing keys Secret, if any.
     #[must_use]
-    pub fn of(seen: &KeysSeen, tally: Option<&Tally>) -> Option<Self> {
+    pub fn detect(inventory: &KeyInventory, summary: Option<&LedgerSummary>) -> Option<Self> {
         // An accepted loss is not reported again. The workers will close its requests shortly.
-        let given_up = |day: &Date| {
-            let decided = seen.lost_at.max(seen.lost_days.get(day).copied());
-            let decided = decided.and_then(|at| at.checked_add(CLOCKS).ok());
+        let is_accepted = |day: &Date| {
+            let accepted_at = inventory.lost_at.max(inventory.lost_days.get(day).copied());
+            let accepted_at = accepted_at.and_then(|at| at.checked_add(MAX_CLOCK_SKEW).ok());
             // A day that had not ended by then received a new key, which can be lost again.
-            decided.is_some_and(|at| *day < at.to_zoned(TimeZone::UTC).date())
+            accepted_at.is_some_and(|at| *day < at.to_zoned(TimeZone::UTC).date())
         };
-        let needed = tally.into_iter().flat_map(|t| &t.epochs);
+        let needed = summary.into_iter().flat_map(|t| &t.epochs);
         let days: BTreeSet<Date> = needed
-            .filter(|day| !seen.epochs.contains(*day) && !given_up(day))
+            .filter(|day| !inventory.epochs.contains(*day) && !is_accepted(day))
             .copied()
             .collect();
-        let damaged = seen.damaged.iter().filter(|name| name.starts_with(EPOCH));
+        let damaged = inventory.damaged.iter().filter(|name| name.starts_with(DAILY_KEY_PREFIX));
         let damaged: BTreeSet<String> = damaged.cloned().collect();
-        let hash = !seen.hash;
-        (hash || !days.is_empty() || !damaged.is_empty()).then_some(Self::Part {
+        let hash = !inventory.has_hash_key;
+        (hash || !days.is_empty() || !damaged.is_empty()).then_some(Self::Partial {
             hash,
             days,
             damaged,
@@ -75,11 +75,11 @@ impl KeyLoss {
 
     /// Returns whether the key of `day` is lost.
     #[must_use]
-    pub fn names(&self, day: Date) -> bool {
+    pub fn includes_day(&self, day: Date) -> bool {
         match self {
-            Self::Whole => true,
-            Self::Part { days, damaged, .. } => {
-                days.contains(&day) || damaged.contains(&keys::epoch(day))
+            Self::Total => true,
+            Self::Partial { days, damaged, .. } => {
+                days.contains(&day) || damaged.contains(&keys::daily_key_name(day))
             }
         }
     }
@@ -87,91 +87,91 @@ impl KeyLoss {
     /// Returns whether the loss keeps gateways and workers from starting. Otherwise it affects only
     /// the requests of some days.
     #[must_use]
-    pub fn stops(&self) -> bool {
+    pub fn blocks_startup(&self) -> bool {
         match self {
-            Self::Whole => true,
-            Self::Part { hash, damaged, .. } => *hash || !damaged.is_empty(),
+            Self::Total => true,
+            Self::Partial { hash, damaged, .. } => *hash || !damaged.is_empty(),
         }
     }
 
     fn reason(&self) -> &'static str {
         match self {
-            Self::Whole => reasons::KEYS_LOST,
-            Self::Part { .. } => reasons::KEYS_DAMAGED,
+            Self::Total => reasons::KEYS_LOST,
+            Self::Partial { .. } => reasons::KEYS_DAMAGED,
         }
     }
 
     /// Returns a message that describes the loss and the remedy.
     #[must_use]
-    pub fn words(&self, workflow: &str) -> String {
-        let what = match self {
-            Self::Whole => {
+    pub fn message(&self, workflow: &str) -> String {
+        let description = match self {
+            Self::Total => {
                 "is missing, but the ledger holds requests that were encrypted with its keys"
                     .to_owned()
             }
-            Self::Part {
+            Self::Partial {
                 hash,
                 days,
                 damaged,
             } => {
-                let mut all = Vec::new();
+                let mut parts = Vec::new();
                 if *hash {
-                    all.push(format!("has no valid \"{HASH}\" key"));
+                    parts.push(format!("has no valid \"{HASH_KEY}\" key"));
                 }
                 if !damaged.is_empty() {
-                    all.push(format!("has corrupt keys ({})", listed(damaged)));
+                    parts.push(format!("has corrupt keys ({})", format_list(damaged)));
                 }
                 if !days.is_empty() {
-                    let days = listed(days);
-                    all.push(format!(
+                    let days = format_list(days);
+                    parts.push(format!(
                         "is missing daily keys that open requests were encrypted with ({days})"
                     ));
                 }
-                all.join(" and ")
+                parts.join(" and ")
             }
         };
         format!(
-            "Secret {} {what}. Restore the Secret from a backup. If there is no backup, run `kubectl domicile accept-lost-keys \
+            "Secret {} {description}. Restore the Secret from a backup. If there is no backup, run `kubectl domicile accept-lost-keys \
              {workflow}` to review the loss and continue with new keys",
             names::keys(workflow)
         )
     }
 
     /// Describes the consequences of continuing without the lost keys.
-    fn cost(&self) -> String {
-        let mut all = Vec::new();
+    fn impact(&self) -> String {
+        let mut parts = Vec::new();
         match self {
-            Self::Whole => all.push("no open request can be decrypted".to_owned()),
-            Self::Part { days, .. } if !days.is_empty() => {
-                all.push(format!(
+            Self::Total => parts.push("no open request can be decrypted".to_owned()),
+            Self::Partial { days, .. } if !days.is_empty() => {
+                parts.push(format!(
                     "open requests that were encrypted with the daily keys for {} cannot be decrypted",
-                    listed(days)
+                    format_list(days)
                 ));
             }
-            Self::Part { .. } => {}
+            Self::Partial { .. } => {}
         }
-        if matches!(self, Self::Whole | Self::Part { hash: true, .. }) {
-            all.push("the desk cannot find earlier requests by identifier".to_owned());
+        if matches!(self, Self::Total | Self::Partial { hash: true, .. }) {
+            parts.push("the desk cannot find earlier requests by identifier".to_owned());
         }
-        if all.is_empty() {
-            all.push("no request is affected".to_owned());
+        if parts.is_empty() {
+            parts.push("no request is affected".to_owned());
         }
-        all.join(", and ")
+        parts.join(", and ")
     }
 
     /// Converts the loss to a problem that stalls the workflow.
     #[must_use]
-    pub fn problem(&self, workflow: &str) -> Problem {
+    pub fn to_problem(&self, workflow: &str) -> Problem {
         Problem {
             reason: reasons::KEYS_LOST,
-            message: self.words(workflow),
+            message: self.message(workflow),
         }
     }
 }
 
-fn listed<T: ToString>(all: &BTreeSet<T>) -> String {
-    let mut names: Vec<String> = all.iter().take(NAMED).map(ToString::to_string).collect();
-    if all.len() > NAMED {
+fn format_list<T: ToString>(items: &BTreeSet<T>) -> String {
+    let mut names: Vec<String> = items.iter().take(MAX_LISTED_NAMES).map(ToString::to_string).collect();
+    if items.len() > MAX_LISTED_NAMES {
         names.push("…".to_owned());
     }
     names.join(", ")
@@ -179,7 +179,7 @@ fn listed<T: ToString>(all: &BTreeSet<T>) -> String {
 
 /// Returns the problem for a Secret that has the name of the keys Secret but not its labels.
 #[must_use]
-pub fn unlabelled(workflow: &str) -> Problem {
+pub fn unlabeled_secret_problem(workflow: &str) -> Problem {
     Problem {
         reason: reasons::NAME_TAKEN,
         message: format!(
@@ -195,39 +195,39 @@ pub fn unlabelled(workflow: &str) -> Problem {
 
 /// Returns the `KeysPresent` condition.
 #[must_use]
-pub fn verdict(workflow: &str, seen: Option<&KeysSeen>, loss: Option<&KeyLoss>) -> ConditionDraft {
+pub fn keys_present_condition(workflow: &str, inventory: Option<&KeyInventory>, loss: Option<&KeyLoss>) -> ConditionDraft {
     let kind = conditions::KEYS_PRESENT;
     if let Some(loss) = loss {
-        let words = format!(
+        let message = format!(
             "{}. Without the lost keys, {}",
-            loss.words(workflow),
-            loss.cost()
+            loss.message(workflow),
+            loss.impact()
         );
-        return ConditionDraft::new(kind, false, loss.reason(), words);
+        return ConditionDraft::new(kind, false, loss.reason(), message);
     }
-    let mut words = "the encryption keys for open requests are present".to_owned();
-    if let Some(at) = seen.and_then(|s| s.lost_at) {
-        words = format!(
-            "{words}; the keys for requests submitted before {at:.0} were lost, and those requests end in the unreadable state"
+    let mut message = "the encryption keys for open requests are present".to_owned();
+    if let Some(at) = inventory.and_then(|s| s.lost_at) {
+        message = format!(
+            "{message}; the keys for requests submitted before {at:.0} were lost, and those requests end in the unreadable state"
         );
     }
-    let days: BTreeSet<Date> = seen
+    let days: BTreeSet<Date> = inventory
         .iter()
         .flat_map(|s| s.lost_days.keys().copied())
         .collect();
     if !days.is_empty() {
-        words = format!(
-            "{words}; the daily keys for {} were lost, and requests that were encrypted with them end in the unreadable state",
-            listed(&days)
+        message = format!(
+            "{message}; the daily keys for {} were lost, and requests that were encrypted with them end in the unreadable state",
+            format_list(&days)
         );
     }
-    ConditionDraft::new(kind, true, reasons::AS_SPECIFIED, words)
+    ConditionDraft::new(kind, true, reasons::AS_SPECIFIED, message)
 }
 
 /// Returns the code with which an administrator accepts the loss that `condition` reports. The code
 /// includes the transition time, so it matches no other loss.
 #[must_use]
-pub fn word(condition: &Condition) -> Option<String> {
+pub fn confirmation_code(condition: &Condition) -> Option<String> {
     let lost = [reasons::KEYS_LOST, reasons::KEYS_DAMAGED].contains(&condition.reason.as_str());
     if condition.type_ != conditions::KEYS_PRESENT || condition.status != "False" || !lost {
         return None;
@@ -238,148 +238,148 @@ pub fn word(condition: &Condition) -> Option<String> {
 
 /// Returns the confirmation code for the key loss in the workflow's status, if there is one.
 #[must_use]
-pub fn word_of(workflow: &RightsWorkflow) -> Option<String> {
+pub fn current_confirmation_code(workflow: &RightsWorkflow) -> Option<String> {
     let mut conditions = workflow.status.iter().flat_map(|s| &s.conditions);
-    conditions.find_map(word)
+    conditions.find_map(confirmation_code)
 }
 
 /// An administrator's decision about a key loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LossDecision {
     /// No confirmation matches the current loss.
-    None,
+    Undecided,
     /// The loss is accepted. The new keys are created by the planned steps, or once the gateways
     /// have stopped.
-    GoOn,
+    Accepted,
 }
 
 /// Plans new keys if an administrator has accepted the loss. `now` is the operator's time, and
 /// determines which days get keys.
-pub fn decide(
-    observed: &Observed,
+pub fn plan_recovery(
+    observed: &ObservedState,
     loss: &KeyLoss,
     now: Timestamp,
     steps: &mut Vec<Step>,
 ) -> LossDecision {
     let workflow = &observed.workflow;
-    let Some(said) = workflow.annotations().get(labels::ACCEPT_LOST_KEYS) else {
-        return LossDecision::None;
+    let Some(code) = workflow.annotations().get(labels::ACCEPT_LOST_KEYS) else {
+        return LossDecision::Undecided;
     };
-    let of_this = |word: &String| word.split('@').next() == Some(loss.reason());
-    let right = word_of(workflow).filter(of_this);
-    if right.as_ref() != Some(said) {
-        refuse(
-            said,
+    let matches_loss = |candidate: &String| candidate.split('@').next() == Some(loss.reason());
+    let expected = current_confirmation_code(workflow).filter(matches_loss);
+    if expected.as_ref() != Some(code) {
+        reject_confirmation(
+            code,
             "the confirmation code does not match the current key loss",
             steps,
         );
-        return LossDecision::None;
+        return LossDecision::Undecided;
     }
-    let TallyReading::Known(tally) = &observed.reading else {
-        return LossDecision::GoOn;
+    let LedgerState::Known(summary) = &observed.ledger else {
+        return LossDecision::Accepted;
     };
-    if observed.filers() > 0 {
-        return LossDecision::GoOn;
+    if observed.frontend_pod_count() > 0 {
+        return LossDecision::Accepted;
     }
     // `observe` has read the ledger after the last gateway or desk pod terminated.
-    let (accepted, given_up) = give_up(said, loss, tally, observed.keys.as_ref());
+    let (accepted, impact) = accept_loss(code, loss, summary, observed.keys.as_ref());
     // Record the event first: a duplicate event is better than a missing one.
-    steps.push(Step::Tell {
+    steps.push(Step::EmitEvent {
         reason: reasons::LOST_KEYS_ACCEPTED,
         note: format!(
-            "the loss of encryption keys was accepted, and the operator is generating new keys; {given_up}"
+            "the loss of encryption keys was accepted, and the operator is generating new keys; {impact}"
         ),
     });
-    let wanted = keys::wanted(now);
+    let required = keys::required_days(now);
     steps.push(match (&observed.keys, loss) {
-        (Some(seen), KeyLoss::Part { damaged, .. }) => Step::MendKeys {
+        (Some(inventory), KeyLoss::Partial { damaged, .. }) => Step::ReplaceLostKeys {
             damaged: damaged.clone(),
-            epochs: wanted.difference(&seen.epochs).copied().collect(),
+            epochs: required.difference(&inventory.epochs).copied().collect(),
             accepted,
-            version: seen.version.clone(),
+            version: inventory.version.clone(),
         },
         _ => Step::CreateKeys {
-            epochs: wanted,
+            epochs: required,
             accepted: Some(accepted),
         },
     });
-    steps.push(forget(said));
-    LossDecision::GoOn
+    steps.push(remove_confirmation(code));
+    LossDecision::Accepted
 }
 
 /// Combines the loss with earlier accepted losses. Returns the record to store with the keys and a
 /// description of the impact.
-fn give_up(
-    word: &str,
+fn accept_loss(
+    code: &str,
     loss: &KeyLoss,
-    tally: &Tally,
-    before: Option<&KeysSeen>,
-) -> (Accepted, String) {
-    let mut accepted = Accepted {
-        word: word.to_owned(),
-        lost_at: before.and_then(|k| k.lost_at),
-        lost_days: before.map(|k| k.lost_days.clone()).unwrap_or_default(),
+    summary: &LedgerSummary,
+    previous: Option<&KeyInventory>,
+) -> (AcceptedKeyLoss, String) {
+    let mut accepted = AcceptedKeyLoss {
+        confirmation_code: code.to_owned(),
+        lost_at: previous.and_then(|k| k.lost_at),
+        lost_days: previous.map(|k| k.lost_days.clone()).unwrap_or_default(),
     };
     // Forget earlier losses that no longer affect an open request.
     accepted
         .lost_days
-        .retain(|day, _| tally.epochs.contains(day));
-    let words = match loss {
-        KeyLoss::Whole => {
-            accepted.lost_at = Some(tally.at);
+        .retain(|day, _| summary.epochs.contains(day));
+    let impact = match loss {
+        KeyLoss::Total => {
+            accepted.lost_at = Some(summary.read_at);
             format!(
                 "open requests submitted before {:.0} end in the unreadable state",
-                tally.at
+                summary.read_at
             )
         }
-        KeyLoss::Part { days, .. } => {
+        KeyLoss::Partial { days, .. } => {
             accepted
                 .lost_days
-                .extend(days.iter().map(|day| (*day, tally.at)));
+                .extend(days.iter().map(|day| (*day, summary.read_at)));
             format!(
                 "open requests that were encrypted with the daily keys for {} end in the unreadable state",
-                listed(days)
+                format_list(days)
             )
         }
     };
-    let concerned =
-        tally.open > 0 && !matches!(loss, KeyLoss::Part { days, .. } if days.is_empty());
-    let nobody = || "no open request is affected".to_owned();
-    (accepted, if concerned { words } else { nobody() })
+    let affects_requests =
+        summary.open > 0 && !matches!(loss, KeyLoss::Partial { days, .. } if days.is_empty());
+    let no_impact = || "no open request is affected".to_owned();
+    (accepted, if affects_requests { impact } else { no_impact() })
 }
 
 /// Removes a confirmation annotation that was already acted on, or that was set although no key is
 /// lost.
-pub fn answered(observed: &Observed, steps: &mut Vec<Step>) {
-    let Some(said) = observed
+pub fn clear_stale_confirmation(observed: &ObservedState, steps: &mut Vec<Step>) {
+    let Some(code) = observed
         .workflow
         .annotations()
         .get(labels::ACCEPT_LOST_KEYS)
     else {
         return;
     };
-    let done = observed.keys.as_ref().and_then(|k| k.accepted.as_ref());
-    if done == Some(said) {
-        steps.push(forget(said));
+    let accepted_code = observed.keys.as_ref().and_then(|k| k.accepted_code.as_ref());
+    if accepted_code == Some(code) {
+        steps.push(remove_confirmation(code));
     } else {
-        refuse(said, "no key is missing", steps);
+        reject_confirmation(code, "no key is missing", steps);
     }
 }
 
-fn refuse(said: &str, why: &str, steps: &mut Vec<Step>) {
-    steps.push(Step::Tell {
+fn reject_confirmation(code: &str, cause: &str, steps: &mut Vec<Step>) {
+    steps.push(Step::EmitEvent {
         reason: reasons::NOT_CONFIRMED,
         note: format!(
-            "ignored the annotation {}={said}: {why}",
+            "ignored the annotation {}={code}: {cause}",
             labels::ACCEPT_LOST_KEYS
         ),
     });
-    steps.push(forget(said));
+    steps.push(remove_confirmation(code));
 }
 
-fn forget(said: &str) -> Step {
+fn remove_confirmation(code: &str) -> Step {
     Step::RemoveAnnotation {
         name: labels::ACCEPT_LOST_KEYS,
-        value: said.to_owned(),
+        value: code.to_owned(),
     }
 }

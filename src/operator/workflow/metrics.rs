@@ -9,7 +9,7 @@ use std::sync::Arc;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet};
 
-use super::scaling::known_workflows::{PoolStanding, Standings, WorkflowStanding};
+use super::scaling::known_workflows::{PoolScalingState, ScalingCache, WorkflowScalingState};
 use crate::common::gauges::write_gauges;
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
@@ -26,49 +26,49 @@ struct RegionLabels {
 }
 
 /// Extracts a gauge value for a worker pool. `None` means unknown.
-type OfPool = fn(&PoolStanding) -> Option<u32>;
+type PoolGaugeFn = fn(&PoolScalingState) -> Option<u32>;
 /// Extracts a gauge value for a workflow. `None` means unknown.
-type OfWorkflow = fn(&WorkflowStanding) -> Option<u64>;
+type WorkflowGaugeFn = fn(&WorkflowScalingState) -> Option<u64>;
 
-const POOLS: [(&str, &str, OfPool); 4] = [
+const POOL_GAUGES: [(&str, &str, PoolGaugeFn); 4] = [
     (
         "workers_needed",
         "Number of workers that the region's backlog requires, ignoring the pool's min and max",
-        |pool| pool.wish.needed,
+        |pool| pool.desired.needed,
     ),
     (
         "workers_wanted",
         "Desired number of workers in the region, after applying the pool's min and max",
-        |pool| Some(pool.wish.workers),
+        |pool| Some(pool.desired.workers),
     ),
     (
         "workers_asked_for",
         "Replica count in the spec of the region's worker Deployment, whether set by the operator or externally",
-        |pool| Some(pool.found.workers),
+        |pool| Some(pool.observed.workers),
     ),
     (
         "workers_ready",
         "Number of ready workers in the region",
-        |pool| Some(pool.found.ready),
+        |pool| Some(pool.observed.ready),
     ),
 ];
 
-const WORKFLOWS: [(&str, &str, OfWorkflow); 2] = [
+const WORKFLOW_GAUGES: [(&str, &str, WorkflowGaugeFn); 2] = [
     (
         "late_steps",
         "Number of steps projected to miss their legal deadline even with the maximum number of workers. Counts only the target with \
          the most such steps, and excludes steps that are already overdue",
-        |standing| standing.outlook.as_ref().map(|o| o.late.steps),
+        |state| state.forecast.as_ref().map(|o| o.late.steps),
     ),
     (
         "backlog_known",
         "1 if the operator can read the backlog from the ledger, 0 if it cannot and therefore keeps the number of workers unchanged",
-        |standing| Some(u64::from(standing.doubt.is_none())),
+        |state| Some(u64::from(state.backlog_error.is_none())),
     ),
 ];
 
 /// A Prometheus collector for the latest scaling decisions of all workflows.
-pub struct WorkerMetrics(pub Arc<Standings>);
+pub struct WorkerMetrics(pub Arc<ScalingCache>);
 
 impl fmt::Debug for WorkerMetrics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -78,28 +78,28 @@ impl fmt::Debug for WorkerMetrics {
 
 impl Collector for WorkerMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut all = self.0.all();
-        all.sort_by(|(a, _), (b, _)| a.cmp(b));
-        for (name, help, number) in POOLS {
-            let pools = all.iter().flat_map(|((namespace, workflow), standing)| {
-                standing.pools.iter().filter_map(move |pool| {
+        let mut states = self.0.snapshot();
+        states.sort_by(|(a, _), (b, _)| a.cmp(b));
+        for (name, help, value_of) in POOL_GAUGES {
+            let pools = states.iter().flat_map(|((namespace, workflow), state)| {
+                state.pools.iter().filter_map(move |pool| {
                     let labels = RegionLabels {
                         namespace: namespace.clone(),
                         workflow: workflow.clone(),
-                        region: pool.wish.region.clone(),
+                        region: pool.desired.region.clone(),
                     };
-                    Some((labels, u64::from(number(pool)?)))
+                    Some((labels, u64::from(value_of(pool)?)))
                 })
             });
             write_gauges(&mut encoder, name, help, pools)?;
         }
-        for (name, help, number) in WORKFLOWS {
-            let workflows = all.iter().filter_map(|((namespace, workflow), standing)| {
+        for (name, help, value_of) in WORKFLOW_GAUGES {
+            let workflows = states.iter().filter_map(|((namespace, workflow), state)| {
                 let labels = WorkflowLabels {
                     namespace: namespace.clone(),
                     workflow: workflow.clone(),
                 };
-                Some((labels, number(standing)?))
+                Some((labels, value_of(state)?))
             });
             write_gauges(&mut encoder, name, help, workflows)?;
         }
@@ -109,7 +109,7 @@ impl Collector for WorkerMetrics {
 
 #[cfg(test)]
 mod tests {
-    use super::super::scaling::scale::Scaled;
+    use super::super::scaling::scale::ScaleOutcome;
     use super::*;
     use crate::metrics::Metrics;
     use domicile_api::RightsWorkflow;
@@ -127,9 +127,9 @@ mod tests {
         .unwrap()
     }
 
-    fn standing(needed: Option<u32>) -> WorkflowStanding {
-        let pool = PoolStanding {
-            found: Pool {
+    fn scaling_state(needed: Option<u32>) -> WorkflowScalingState {
+        let pool = PoolScalingState {
+            observed: Pool {
                 region: "us-west".into(),
                 min: 1,
                 max: 4,
@@ -137,97 +137,97 @@ mod tests {
                 ready: 1,
                 busy: 1,
             },
-            wish: WantedWorkers {
+            desired: WantedWorkers {
                 region: "us-west".into(),
                 workers: 4,
                 needed,
                 reason: Reason::NeededLately,
             },
-            scaled: Scaled::AsDecided,
+            outcome: ScaleOutcome::Applied,
         };
         let late = Late {
             steps: 30,
             more_until: None,
             ..Late::default()
         };
-        WorkflowStanding {
+        WorkflowScalingState {
             pools: vec![pool],
-            outlook: needed.map(|_| Outlook {
+            forecast: needed.map(|_| Outlook {
                 late,
                 ..Outlook::default()
             }),
-            doubt: needed.is_none().then_some(Doubt::Stale),
+            backlog_error: needed.is_none().then_some(Doubt::Stale),
         }
     }
 
-    fn text(standings: &Arc<Standings>) -> String {
-        Metrics::with([Box::new(WorkerMetrics(standings.clone())) as Box<dyn Collector>])
-            .text(Timestamp::UNIX_EPOCH)
+    fn scrape(cache: &Arc<ScalingCache>) -> String {
+        Metrics::with_collectors([Box::new(WorkerMetrics(cache.clone())) as Box<dyn Collector>])
+            .render(Timestamp::UNIX_EPOCH)
     }
 
     #[test]
-    fn numbers_are_those_that_were_decided_last_and_go_with_the_workflow() {
-        let standings = Arc::<Standings>::default();
-        standings.note("1", &workflow("consumers"), standing(Some(9)));
-        let shown = text(&standings);
-        let of = r#"namespace="records",workflow="consumers""#;
+    fn exports_latest_decision_until_workflow_is_removed() {
+        let cache = Arc::<ScalingCache>::default();
+        cache.update("1", &workflow("consumers"), scaling_state(Some(9)));
+        let output = scrape(&cache);
+        let labels = r#"namespace="records",workflow="consumers""#;
         for line in [
-            format!("domicile_workers_needed{{{of},region=\"us-west\"}} 9\n"),
-            format!("domicile_workers_wanted{{{of},region=\"us-west\"}} 4\n"),
-            format!("domicile_workers_asked_for{{{of},region=\"us-west\"}} 2\n"),
-            format!("domicile_workers_ready{{{of},region=\"us-west\"}} 1\n"),
-            format!("domicile_late_steps{{{of}}} 30\n"),
-            format!("domicile_backlog_known{{{of}}} 1\n"),
+            format!("domicile_workers_needed{{{labels},region=\"us-west\"}} 9\n"),
+            format!("domicile_workers_wanted{{{labels},region=\"us-west\"}} 4\n"),
+            format!("domicile_workers_asked_for{{{labels},region=\"us-west\"}} 2\n"),
+            format!("domicile_workers_ready{{{labels},region=\"us-west\"}} 1\n"),
+            format!("domicile_late_steps{{{labels}}} 30\n"),
+            format!("domicile_backlog_known{{{labels}}} 1\n"),
         ] {
-            assert!(shown.contains(&line), "{line} in\n{shown}");
+            assert!(output.contains(&line), "{line} in\n{output}");
         }
-        standings.forget("1");
-        assert!(!text(&standings).contains("consumers"));
+        cache.remove("1");
+        assert!(!scrape(&cache).contains("consumers"));
     }
 
     #[test]
-    fn what_is_not_known_is_not_zero() {
-        let standings = Arc::<Standings>::default();
+    fn omits_unknown_values_instead_of_exporting_zero() {
+        let cache = Arc::<ScalingCache>::default();
         for _ in 0..5 {
-            standings.note("1", &workflow("consumers"), standing(None));
+            cache.update("1", &workflow("consumers"), scaling_state(None));
         }
-        let shown = text(&standings);
+        let output = scrape(&cache);
         assert!(
-            shown.contains(r#"domicile_backlog_known{namespace="records",workflow="consumers"} 0"#),
-            "{shown}"
+            output.contains(r#"domicile_backlog_known{namespace="records",workflow="consumers"} 0"#),
+            "{output}"
         );
         for absent in ["domicile_workers_needed", "domicile_late_steps"] {
-            assert!(!shown.contains(absent), "{shown}");
+            assert!(!output.contains(absent), "{output}");
         }
     }
 
     /// Returns the metric names without the `domicile_` prefix.
-    fn names() -> Vec<&'static str> {
-        let pools = POOLS.iter().map(|(name, ..)| *name);
+    fn metric_names() -> Vec<&'static str> {
+        let pools = POOL_GAUGES.iter().map(|(name, ..)| *name);
         pools
-            .chain(WORKFLOWS.iter().map(|(name, ..)| *name))
+            .chain(WORKFLOW_GAUGES.iter().map(|(name, ..)| *name))
             .collect()
     }
 
     #[test]
     fn every_metric_is_documented() {
         let doc = include_str!("../../../docs/metrics.md");
-        for name in names() {
+        for name in metric_names() {
             assert!(doc.contains(&format!("`domicile_{name}`")), "{name}");
         }
     }
 
     /// An alert or a panel that uses a nonexistent metric would silently show nothing.
     #[test]
-    fn alerts_and_panels_name_metrics_that_there_are_and_alerts_have_a_runbook() {
+    fn alerts_and_panels_use_existing_metrics_and_have_runbooks() {
         let alerts = include_str!("../../../charts/domicile/files/alerts/workers.yaml");
-        let board = include_str!("../../../charts/domicile/files/dashboards/rights.json");
-        for text in [alerts, board] {
-            let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-            let used: Vec<&str> = words.filter_map(|w| w.strip_prefix("domicile_")).collect();
+        let dashboard = include_str!("../../../charts/domicile/files/dashboards/rights.json");
+        for text in [alerts, dashboard] {
+            let tokens = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+            let used: Vec<&str> = tokens.filter_map(|w| w.strip_prefix("domicile_")).collect();
             assert!(used.len() >= 3, "{used:?}");
             for name in used {
-                assert!(names().contains(&name), "{name}");
+                assert!(metric_names().contains(&name), "{name}");
             }
         }
         let alerts: Vec<serde_json::Value> = serde_yaml::from_str(alerts).unwrap();

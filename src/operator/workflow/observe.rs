@@ -17,30 +17,30 @@ use std::sync::Arc;
 
 use super::child_kinds::ChildKind;
 use super::keys;
-use super::scaling::known_workflows::ExplainedStanding;
-use super::step::Asker;
-use super::tally::TallyReading;
-use super::targets::{SecretKeys, named_secrets};
-use super::workflows::Workflows;
-use crate::common::certificates::{self, Authorities, CertificateFacts};
-use crate::common::context::{Context, bounded};
+use super::scaling::known_workflows::ScalingReport;
+use super::step::Frontend;
+use super::tally::LedgerState;
+use super::targets::{SecretKeys, referenced_secrets};
+use super::workflows::WorkflowControllerState;
+use crate::common::certificates::{self, CaSet, CertificateInfo};
+use crate::common::context::{Context, call_api};
 use crate::common::owned_objects::{is_forbidden, is_not_found};
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, labels, names};
 use domicile_rules::residency::NodeFacts;
 
 /// The state that a reconciliation plans from.
 #[derive(Clone, Debug)]
-pub struct Observed {
+pub struct ObservedState {
     /// The workflow, read from the API server and not from the cache.
     pub workflow: Arc<RightsWorkflow>,
     pub namespace_labels: BTreeMap<String, String>,
     /// Whether the namespace is being deleted, in which case no objects can be created in it.
-    pub namespace_ending: bool,
+    pub namespace_terminating: bool,
     /// The referenced residency policy, if it exists.
     pub policy: Option<Arc<ResidencyPolicy>>,
     /// The policy that limits all policies in the namespace, if the namespace names one that
     /// exists.
-    pub ceiling: Option<Arc<ResidencyPolicy>>,
+    pub namespace_policy: Option<Arc<ResidencyPolicy>>,
     /// All Regions, sorted by name.
     pub regions: Vec<Arc<Region>>,
     /// All nodes.
@@ -48,126 +48,126 @@ pub struct Observed {
     /// The stores in the namespace, by name.
     pub stores: BTreeMap<String, Arc<PrivacyDataStore>>,
     /// The CAs of the referenced stores, by store name.
-    pub authorities: BTreeMap<String, Signers>,
+    pub store_cas: BTreeMap<String, StoreCa>,
     pub pods: Vec<Pod>,
     /// The workflow's other objects, by kind and name.
     pub children: BTreeMap<(ChildKind, String), DynamicObject>,
     /// The encryption keys, if their Secret exists.
-    pub keys: Option<keys::KeysSeen>,
+    pub keys: Option<keys::KeyInventory>,
     /// Whether the keys Secret exists without the workflow's labels, for example after a manual
     /// restore.
-    pub keys_unlabelled: bool,
+    pub keys_unlabeled: bool,
     /// Certificates, by the name of their Secret.
-    pub certificates: BTreeMap<String, CertificateFacts>,
+    pub certificates: BTreeMap<String, CertificateInfo>,
     /// The UIDs of the workflow's Secrets, by name.
     pub secrets: BTreeMap<String, String>,
     /// The ClusterRoleBinding that lets the gateway review tokens.
-    pub binding: Option<Binding>,
+    pub gateway_binding: Option<ObservedBinding>,
     /// The equivalent ClusterRoleBinding of the desk.
-    pub desk_binding: Option<Binding>,
+    pub desk_binding: Option<ObservedBinding>,
     /// The desk's cookie keys, if their Secret exists.
-    pub cookie_keys: Option<keys::KeysSeen>,
+    pub cookie_keys: Option<keys::KeyInventory>,
     /// The key names of each referenced Secret. Secrets that the operator may not read are omitted.
-    pub named_secrets: BTreeMap<String, SecretKeys>,
+    pub referenced_secrets: BTreeMap<String, SecretKeys>,
     /// The last known state of the ledger.
-    pub reading: TallyReading,
+    pub ledger: LedgerState,
     /// The latest scaling decision for the workers.
-    pub workers: Option<ExplainedStanding>,
+    pub scaling: Option<ScalingReport>,
 }
 
 /// The public information about a store's CAs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Signers {
-    pub known: Authorities,
+pub struct StoreCa {
+    pub info: CaSet,
     /// All CA certificates, in PEM format.
     pub bundle: String,
 }
 
 /// The observed state of a ClusterRoleBinding.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Binding {
+pub struct ObservedBinding {
     pub uid: String,
     /// Whether it binds exactly the expected ServiceAccount to the expected ClusterRole.
-    pub right: bool,
+    pub up_to_date: bool,
     /// Whether it carries this workflow's labels.
-    pub ours: bool,
+    pub owned: bool,
 }
 
 /// Returns the names of the stores that hold the workflow's ledger and targets.
 #[must_use]
-pub fn named_stores(workflow: &RightsWorkflow) -> BTreeSet<&str> {
+pub fn referenced_stores(workflow: &RightsWorkflow) -> BTreeSet<&str> {
     let targets = workflow.spec.targets.iter();
-    let of_targets = targets
+    let target_stores = targets
         .filter_map(|t| t.postgresql.as_ref()?.store_ref.as_ref())
         .map(|r| r.name.as_str());
-    of_targets
+    target_stores
         .chain(std::iter::once(workflow.spec.ledger_ref.name.as_str()))
         .collect()
 }
 
 /// Reads the observed state, or returns `None` if the workflow no longer exists.
 pub async fn observe(
-    workflows: &Workflows,
+    controller_state: &WorkflowControllerState,
     namespace: &str,
     name: &str,
-) -> anyhow::Result<Option<Observed>> {
-    let ctx = &*workflows.ctx;
+) -> anyhow::Result<Option<ObservedState>> {
+    let ctx = &*controller_state.ctx;
     let client = || ctx.client.clone();
     let api: Api<RightsWorkflow> = Api::namespaced(client(), namespace);
-    let Some(workflow) = bounded("get the workflow", api.get_opt(name)).await? else {
+    let Some(workflow) = call_api("get the workflow", api.get_opt(name)).await? else {
         return Ok(None);
     };
-    let ours = ListParams::default().labels(&format!("{}={name}", labels::WORKFLOW));
-    let all = ListParams::default();
+    let owned_params = ListParams::default().labels(&format!("{}={name}", labels::WORKFLOW));
+    let params = ListParams::default();
     let namespaces: Api<Namespace> = Api::all(client());
     let stores: Api<PrivacyDataStore> = Api::namespaced(client(), namespace);
     let pods: Api<Pod> = Api::namespaced(client(), namespace);
     let secrets: Api<Secret> = Api::namespaced(client(), namespace);
     let bindings: Api<ClusterRoleBinding> = Api::all(client());
-    let binding = |asker: Asker| {
-        let (bindings, name) = (bindings.clone(), asker.binding(namespace, name));
-        async move { bounded("get a ClusterRoleBinding", bindings.get_opt(&name)).await }
+    let get_binding = |component: Frontend| {
+        let (bindings, name) = (bindings.clone(), component.binding_name(namespace, name));
+        async move { call_api("get a ClusterRoleBinding", bindings.get_opt(&name)).await }
     };
-    let (namespace_object, stores, pods, own_secrets, of_gateway, of_desk) = tokio::try_join!(
-        bounded("get the namespace", namespaces.get_opt(namespace)),
-        bounded("list stores", stores.list(&all)),
-        bounded("list pods", pods.list(&ours)),
-        bounded("list Secrets", secrets.list(&ours)),
-        binding(Asker::Gateway),
-        binding(Asker::Desk),
+    let (namespace_object, stores, pods, own_secrets, gateway_binding, desk_binding) = tokio::try_join!(
+        call_api("get the namespace", namespaces.get_opt(namespace)),
+        call_api("list stores", stores.list(&params)),
+        call_api("list pods", pods.list(&owned_params)),
+        call_api("list Secrets", secrets.list(&owned_params)),
+        get_binding(Frontend::Gateway),
+        get_binding(Frontend::Desk),
     )?;
     let kinds = ChildKind::ALL.into_iter().map(|kind| {
         let api: Api<DynamicObject> = Api::namespaced_with(client(), namespace, &kind.resource());
-        let ours = &ours;
+        let owned_params = &owned_params;
         async move {
-            let all = bounded("list the workflow's child resources", api.list(ours)).await?;
-            anyhow::Ok((kind, all.items))
+            let params = call_api("list the workflow's child resources", api.list(owned_params)).await?;
+            anyhow::Ok((kind, params.items))
         }
     });
     let lists = futures::future::try_join_all(kinds).await?;
     let children = lists
         .into_iter()
-        .flat_map(|(kind, all)| all.into_iter().map(move |o| ((kind, o.name_any()), o)))
+        .flat_map(|(kind, params)| params.into_iter().map(move |o| ((kind, o.name_any()), o)))
         .collect();
-    let named = named_secrets(&workflow).into_iter().map(|name| async move {
-        let keys = keys_of(ctx, namespace, name).await?;
+    let secret_reads = referenced_secrets(&workflow).into_iter().map(|name| async move {
+        let keys = read_secret_key_names(ctx, namespace, name).await?;
         anyhow::Ok(keys.map(|keys| (name.to_owned(), keys)))
     });
-    let named_secrets = futures::future::try_join_all(named).await?;
-    let mut authorities = BTreeMap::new();
-    for store in named_stores(&workflow) {
+    let referenced = futures::future::try_join_all(secret_reads).await?;
+    let mut store_cas = BTreeMap::new();
+    for store in referenced_stores(&workflow) {
         let secret = names::ca_secret(store);
-        let secret = bounded("get a store's CA Secret", secrets.get_opt(&secret)).await?;
-        if let Some(secret) = secret.filter(|s| is_of(s.labels(), labels::STORE, store))
-            && let Some(known) = certificates::authorities(&secret)
+        let secret = call_api("get a store's CA Secret", secrets.get_opt(&secret)).await?;
+        if let Some(secret) = secret.filter(|s| has_owner_labels(s.labels(), labels::STORE, store))
+            && let Some(info) = certificates::parse_ca_set(&secret)
         {
-            let bundle = certificates::bundle(&secret);
-            authorities.insert(store.to_owned(), Signers { known, bundle });
+            let bundle = certificates::ca_bundle(&secret);
+            store_cas.insert(store.to_owned(), StoreCa { info, bundle });
         }
     }
-    let policy = |name: &str| {
-        let all = ctx.policies.state();
-        all.into_iter().find(|p| p.name_any() == name)
+    let find_policy = |name: &str| {
+        let params = ctx.policies.state();
+        params.into_iter().find(|p| p.name_any() == name)
     };
     let namespace_labels = namespace_object
         .as_ref()
@@ -176,14 +176,14 @@ pub async fn observe(
     let mut regions = ctx.regions.state();
     // The cache's iteration order is random, and the plan must not depend on it.
     regions.sort_by_key(|r| r.name_any());
-    let mut observed = Observed {
-        namespace_ending: namespace_object
+    let mut observed = ObservedState {
+        namespace_terminating: namespace_object
             .as_ref()
             .is_none_or(|n| n.metadata.deletion_timestamp.is_some()),
-        policy: policy(&workflow.spec.residency_policy_ref.name),
-        ceiling: namespace_labels
+        policy: find_policy(&workflow.spec.residency_policy_ref.name),
+        namespace_policy: namespace_labels
             .get(labels::RESIDENCY)
-            .and_then(|name| policy(name)),
+            .and_then(|name| find_policy(name)),
         namespace_labels,
         regions,
         nodes: ctx.node_facts(),
@@ -191,53 +191,53 @@ pub async fn observe(
             .into_iter()
             .map(|s| (s.name_any(), Arc::new(s)))
             .collect(),
-        authorities,
+        store_cas,
         pods: pods.items,
         children,
         keys: None,
-        keys_unlabelled: false,
+        keys_unlabeled: false,
         certificates: BTreeMap::new(),
         secrets: BTreeMap::new(),
-        binding: of_gateway.map(|b| binding_seen(&b, Asker::Gateway, namespace, name)),
-        desk_binding: of_desk.map(|b| binding_seen(&b, Asker::Desk, namespace, name)),
+        gateway_binding: gateway_binding.map(|b| observe_binding(&b, Frontend::Gateway, namespace, name)),
+        desk_binding: desk_binding.map(|b| observe_binding(&b, Frontend::Desk, namespace, name)),
         cookie_keys: None,
-        named_secrets: named_secrets.into_iter().flatten().collect(),
-        reading: workflows.backlogs.reading(workflow.uid().as_deref()),
-        workers: workflows.standings.of(workflow.uid().as_deref()),
+        referenced_secrets: referenced.into_iter().flatten().collect(),
+        ledger: controller_state.backlogs.ledger_state(workflow.uid().as_deref()),
+        scaling: controller_state.scaling.get(workflow.uid().as_deref()),
         workflow: Arc::new(workflow),
     };
     for secret in own_secrets {
-        observed.note_secret(&secret);
+        observed.record_secret(&secret);
     }
     if observed.keys.is_none() {
         let keys = names::rights::keys(name);
-        let found = bounded(
+        let found = call_api(
             "get the Secret with the workflow's encryption keys",
             secrets.get_metadata_opt(&keys),
         )
         .await?;
-        observed.keys_unlabelled =
-            found.is_some_and(|s| !is_of(s.labels(), labels::WORKFLOW, name));
+        observed.keys_unlabeled =
+            found.is_some_and(|s| !has_owner_labels(s.labels(), labels::WORKFLOW, name));
     }
     let workflow = &observed.workflow;
-    let decides = workflow.metadata.deletion_timestamp.is_some()
+    let needs_fresh_ledger = workflow.metadata.deletion_timestamp.is_some()
         || workflow
             .annotations()
             .contains_key(labels::ACCEPT_LOST_KEYS);
-    if decides && observed.filers() == 0 && !observed.namespace_ending {
+    if needs_fresh_ledger && observed.frontend_pod_count() == 0 && !observed.namespace_terminating {
         // Deletion and key replacement must account for every submitted request, so the ledger has
         // to be read after the last gateway or desk pod has terminated.
         let workflow = observed.workflow.clone();
         let store = observed.stores.get(&workflow.spec.ledger_ref.name);
-        super::backlog::read_backlog(workflows, &workflow, store.map(AsRef::as_ref)).await;
-        observed.reading = workflows.backlogs.last_attempt(workflow.uid().as_deref());
+        super::backlog::read_backlog(controller_state, &workflow, store.map(AsRef::as_ref)).await;
+        observed.ledger = controller_state.backlogs.strict_ledger_state(workflow.uid().as_deref());
     }
     Ok(Some(observed))
 }
 
 /// Returns the key names of a user's Secret, skipping the values during deserialization. Returns
 /// `None` if the operator is not permitted to read the Secret.
-async fn keys_of(ctx: &Context, namespace: &str, name: &str) -> anyhow::Result<Option<SecretKeys>> {
+async fn read_secret_key_names(ctx: &Context, namespace: &str, name: &str) -> anyhow::Result<Option<SecretKeys>> {
     #[derive(Deserialize)]
     struct Keys {
         #[serde(default)]
@@ -245,13 +245,13 @@ async fn keys_of(ctx: &Context, namespace: &str, name: &str) -> anyhow::Result<O
     }
     let path = Secret::url_path(&(), Some(namespace));
     let request = Request::new(path).get(name, &GetParams::default())?;
-    let found = bounded(
+    let response = call_api(
         "get a Secret that the workflow references",
         ctx.client.request::<Keys>(request),
     );
-    match found.await {
-        Ok(found) => Ok(Some(Some(
-            found.data.unwrap_or_default().into_keys().collect(),
+    match response.await {
+        Ok(response) => Ok(Some(Some(
+            response.data.unwrap_or_default().into_keys().collect(),
         ))),
         Err(error) if is_not_found(&error) => Ok(Some(None)),
         Err(error) if is_forbidden(&error) => Ok(None),
@@ -259,21 +259,21 @@ async fn keys_of(ctx: &Context, namespace: &str, name: &str) -> anyhow::Result<O
     }
 }
 
-fn is_of(found: &BTreeMap<String, String>, label: &str, value: &str) -> bool {
-    found.get(label).is_some_and(|v| v == value)
-        && found
+fn has_owner_labels(object_labels: &BTreeMap<String, String>, label: &str, value: &str) -> bool {
+    object_labels.get(label).is_some_and(|v| v == value)
+        && object_labels
             .get(labels::MANAGED_BY)
             .is_some_and(|v| v == labels::MANAGED_BY_VALUE)
 }
 
-fn binding_seen(
+fn observe_binding(
     binding: &ClusterRoleBinding,
-    asker: Asker,
+    component: Frontend,
     namespace: &str,
     workflow: &str,
-) -> Binding {
-    let account = asker.account(workflow);
-    let right = binding.role_ref.kind == "ClusterRole"
+) -> ObservedBinding {
+    let account = component.service_account_name(workflow);
+    let up_to_date = binding.role_ref.kind == "ClusterRole"
         && binding.role_ref.name == names::rights::GATEWAY_CLUSTER_ROLE
         && matches!(
             binding.subjects.as_deref(),
@@ -281,38 +281,38 @@ fn binding_seen(
                 && only.name == account
                 && only.namespace.as_deref() == Some(namespace)
         );
-    let found = binding.labels();
-    Binding {
+    let binding_labels = binding.labels();
+    ObservedBinding {
         uid: binding.uid().unwrap_or_default(),
-        right,
-        ours: found
+        up_to_date,
+        owned: binding_labels
             .get(labels::MANAGED_BY)
             .is_some_and(|v| v == labels::MANAGED_BY_VALUE)
-            && found.get(labels::WORKFLOW).is_some_and(|v| v == workflow),
+            && binding_labels.get(labels::WORKFLOW).is_some_and(|v| v == workflow),
     }
 }
 
-impl Observed {
+impl ObservedState {
     /// Returns the number of pods that can accept new requests (gateways and desks), ready or not.
     #[must_use]
-    pub fn filers(&self) -> usize {
-        let all = self.pods.iter().filter(|p| {
+    pub fn frontend_pod_count(&self) -> usize {
+        let frontends = self.pods.iter().filter(|p| {
             let component = p.labels().get(labels::COMPONENT);
             component.is_some_and(|c| [super::build::GATEWAY, super::build::DESK].contains(&&**c))
         });
-        all.count()
+        frontends.count()
     }
 
     /// Records the non-secret information about a Secret that planning needs.
-    fn note_secret(&mut self, secret: &Secret) {
+    fn record_secret(&mut self, secret: &Secret) {
         let name = secret.name_any();
         self.secrets
             .insert(name.clone(), secret.uid().unwrap_or_default());
         if name == names::rights::keys(&self.workflow.name_any()) {
-            self.keys = Some(keys::KeysSeen::of(secret));
+            self.keys = Some(keys::KeyInventory::from_secret(secret));
         } else if name == names::rights::desk_cookie_keys(&self.workflow.name_any()) {
-            self.cookie_keys = Some(keys::KeysSeen::of(secret));
-        } else if let Some(facts) = certificates::facts(secret, "tls.crt", "tls.key") {
+            self.cookie_keys = Some(keys::KeyInventory::from_secret(secret));
+        } else if let Some(facts) = certificates::parse_certificate(secret, "tls.crt", "tls.key") {
             self.certificates.insert(name, facts);
         }
     }

@@ -20,25 +20,25 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use kube::ResourceExt;
 
-use super::assess::{self, Draft};
+use super::assess::{self, StatusDraft};
 use super::child_kinds::ChildKind;
 use super::desk;
 use super::keys;
 use super::lost_keys::{self, LossDecision};
-use super::observe::Observed;
+use super::observe::ObservedState;
 use super::step::Step;
-use super::tally::TallyReading;
+use super::tally::LedgerState;
 use super::validate::validate;
 use super::workers;
 use crate::common::policy_use::Problem;
 use crate::common::settings::Settings;
-use access::{bind, grant};
-use certificates::certify;
-use deletion::{has_open_requests, may_go, steps_of_deletion};
+use access::{ensure_bindings, ensure_store_access};
+use certificates::ensure_certificates;
+use deletion::{has_open_requests, can_finalize, finalization_steps};
 use domicile_api::conditions::{self, reasons};
 use domicile_api::labels;
-use objects::{Extent, furnish};
-use residence::{grace_is_over, stop_outside};
+use objects::{ChildOptions, ensure_children};
+use residence::{is_grace_expired, fence_violating_pods};
 
 /// The result of planning one reconciliation.
 #[derive(Clone, Debug)]
@@ -46,204 +46,204 @@ pub struct Plan {
     /// The writes to apply, in order. The first failure aborts the reconciliation.
     pub steps: Vec<Step>,
     /// The status to report.
-    pub draft: Draft,
+    pub draft: StatusDraft,
 }
 
 /// What planning found that keeps a workflow from matching its spec, other than validation
 /// problems.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Obstacles {
+pub struct PlanFindings {
     /// Messages about what the workflow is waiting for.
-    pub waits: Vec<String>,
+    pub waiting_for: Vec<String>,
     /// Messages about pods that violate the residency policy.
-    pub outside: Vec<String>,
+    pub violations: Vec<String>,
     /// Messages about pods that violate a changed policy or Region and are within the grace period.
     pub tolerated: Vec<String>,
     /// Messages about pods whose location cannot be verified.
-    pub unsure: Vec<String>,
+    pub unverified: Vec<String>,
     /// The names of the pods in `tolerated` and `unverified`.
-    pub spared: BTreeSet<String>,
+    pub spared_pods: BTreeSet<String>,
     /// Whether the workflow is being deleted and is waiting for its open requests to finish.
-    pub closing: bool,
+    pub deleting: bool,
     /// The kind and name of each object being created that request processing depends on.
-    pub lacks: Vec<String>,
+    pub missing_objects: Vec<String>,
     /// The `KeysPresent` condition. `None` if it cannot be determined now, which keeps the previous
     /// value.
-    pub keys: Option<conditions::ConditionDraft>,
+    pub keys_condition: Option<conditions::ConditionDraft>,
 }
 
 /// Returns the steps to apply and the status to report.
 #[must_use]
-pub fn plan(observed: &Observed, settings: &Settings, now: Timestamp) -> Plan {
+pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Plan {
     let workflow = &observed.workflow;
-    let deleted = workflow.metadata.deletion_timestamp.is_some();
-    if deleted && may_go(observed) {
+    let deleting = workflow.metadata.deletion_timestamp.is_some();
+    if deleting && can_finalize(observed) {
         return Plan {
-            steps: steps_of_deletion(observed),
-            draft: assess::resting(
+            steps: finalization_steps(observed),
+            draft: assess::on_hold(
                 observed,
                 (reasons::DELETING, "the workflow is being deleted".into()),
                 true,
             ),
         };
     }
-    if observed.namespace_ending {
+    if observed.namespace_terminating {
         return Plan {
             steps: Vec::new(),
-            draft: if deleted {
-                assess::held(observed)
+            draft: if deleting {
+                assess::deletion_blocked(observed)
             } else {
-                let words = "the workflow's namespace is being deleted".to_owned();
-                assess::resting(observed, (reasons::DELETING, words), true)
+                let message = "the workflow's namespace is being deleted".to_owned();
+                assess::on_hold(observed, (reasons::DELETING, message), true)
             },
         };
     }
     let paused = workflow.annotations().get(labels::PAUSE);
     if paused.is_some_and(|v| v == "true") {
-        let words = format!(
+        let message = format!(
             "reconciliation is paused while the annotation {} is \"true\"",
             labels::PAUSE
         );
         // Gateways keep accepting requests during a pause, and need a new key every day.
-        let mut steps = upkeep(observed, now);
+        let mut steps = plan_renewals(observed, now);
         // The administrator may be restoring a backup, so do not destroy keys during the pause.
-        steps.retain(|step| !matches!(step, Step::DestroyEpochs { .. }));
+        steps.retain(|step| !matches!(step, Step::DestroyDailyKeys { .. }));
         return Plan {
             steps,
-            draft: assess::resting(observed, (reasons::PAUSED, words), false),
+            draft: assess::on_hold(observed, (reasons::PAUSED, message), false),
         };
     }
-    let lawful = match validate(observed) {
-        Ok(lawful) => lawful,
+    let validated = match validate(observed) {
+        Ok(validated) => validated,
         Err(problem) => {
             // A briefly missing policy (renamed or re-applied) must not take anything down, and the
             // running pods still need a new key every day.
             return Plan {
-                steps: upkeep(observed, now),
+                steps: plan_renewals(observed, now),
                 draft: assess::stalled(observed, &[problem]),
             };
         }
     };
     let mut steps = Vec::new();
-    let mut obstacles = Obstacles {
-        closing: deleted,
-        ..Obstacles::default()
+    let mut findings = PlanFindings {
+        deleting,
+        ..PlanFindings::default()
     };
-    let mut problems = lawful.problems.clone();
+    let mut problems = validated.problems.clone();
     if !workflow
         .finalizers()
         .iter()
         .any(|f| f == labels::RIGHTS_FINALIZER)
-        && !deleted
+        && !deleting
     {
         steps.push(Step::AddFinalizer);
     }
-    let (over, nobody) = (grace_is_over(observed, settings, now), BTreeSet::new());
-    stop_outside(observed, &lawful, over, &mut obstacles, &mut steps);
-    let grows = problems.is_empty();
-    if grows {
-        grant(observed, &lawful, &mut steps);
+    let (grace_expired, no_pods) = (is_grace_expired(observed, settings, now), BTreeSet::new());
+    fence_violating_pods(observed, &validated, grace_expired, &mut findings, &mut steps);
+    let may_create = problems.is_empty();
+    if may_create {
+        ensure_store_access(observed, &validated, &mut steps);
     }
-    let (equipped, pauses) = if grows || observed.keys.is_some() {
-        provide_keys(observed, now, &mut obstacles, &mut problems, &mut steps)
+    let (keys_ready, stop_frontends) = if may_create || observed.keys.is_some() {
+        ensure_keys(observed, now, &mut findings, &mut problems, &mut steps)
     } else {
         (false, false)
     };
-    let certified = certify(observed, grows, now, &mut obstacles, &mut steps);
-    if grows || observed.cookie_keys.is_some() {
-        steps.extend(desk::cookie_keys(observed, now));
+    let certificates_ready = ensure_certificates(observed, may_create, now, &mut findings, &mut steps);
+    if may_create || observed.cookie_keys.is_some() {
+        steps.extend(desk::plan_cookie_keys(observed, now));
     }
-    if lawful.config.is_none() && problems.is_empty() {
-        obstacles
-            .waits
+    if validated.config.is_none() && problems.is_empty() {
+        findings
+            .waiting_for
             .push("waiting for the referenced stores to have instances".to_owned());
     }
-    furnish(
+    ensure_children(
         observed,
-        &lawful,
+        &validated,
         settings,
-        Extent {
-            grows: grows && equipped && certified,
-            closed: pauses || deleted && !has_open_requests(observed),
-            ending: deleted,
-            spared: if over { &nobody } else { &obstacles.spared },
+        ChildOptions {
+            may_create: may_create && keys_ready && certificates_ready,
+            frontends_stopped: stop_frontends || deleting && !has_open_requests(observed),
+            draining: deleting,
+            spared_pods: if grace_expired { &no_pods } else { &findings.spared_pods },
         },
         &mut steps,
     );
-    if grows {
-        bind(observed, &mut problems, &mut steps);
+    if may_create {
+        ensure_bindings(observed, &mut problems, &mut steps);
     }
-    let given = workflow.annotations().get(labels::TAKE_REPLICAS);
-    if let Some(regions) = given.filter(|regions| workers::are_taken_over(observed, regions)) {
+    let takeover = workflow.annotations().get(labels::TAKE_REPLICAS);
+    if let Some(regions) = takeover.filter(|regions| workers::is_takeover_complete(observed, regions)) {
         steps.push(Step::RemoveAnnotation {
             name: labels::TAKE_REPLICAS,
             value: regions.clone(),
         });
     }
-    obstacles.lacks = steps.iter().filter_map(needed_by_requests).collect();
-    let draft = assess::assess(observed, &lawful, &obstacles, &problems);
+    findings.missing_objects = steps.iter().filter_map(describe_required_object).collect();
+    let draft = assess::assess(observed, &validated, &findings, &problems);
     Plan { steps, draft }
 }
 
 /// Plans the encryption keys. Returns whether pods can start with the available keys, and whether
 /// gateways and desks must stop until lost keys are replaced.
-fn provide_keys(
-    observed: &Observed,
+fn ensure_keys(
+    observed: &ObservedState,
     now: Timestamp,
-    obstacles: &mut Obstacles,
+    findings: &mut PlanFindings,
     problems: &mut Vec<Problem>,
     steps: &mut Vec<Step>,
 ) -> (bool, bool) {
     let workflow = &observed.workflow;
     let (name, ledger) = (workflow.name_any(), &workflow.spec.ledger_ref.name);
-    let seen = observed.keys.as_ref();
-    let waits_for_ledger = || {
-        let why = match &observed.reading {
-            TallyReading::Failed { why, .. } => format!(": {why}"),
+    let inventory = observed.keys.as_ref();
+    let waiting_message = || {
+        let cause = match &observed.ledger {
+            LedgerState::Failed { cause, .. } => format!(": {cause}"),
             _ => String::new(),
         };
-        format!("waiting for the ledger in store {ledger}{why}")
+        format!("waiting for the ledger in store {ledger}{cause}")
     };
-    if seen.is_none() && observed.keys_unlabelled {
-        let problem = lost_keys::unlabelled(&name);
-        let (reason, words) = (problem.reason, problem.message.clone());
-        obstacles.keys = Some(conditions::ConditionDraft::new(
+    if inventory.is_none() && observed.keys_unlabeled {
+        let problem = lost_keys::unlabeled_secret_problem(&name);
+        let (reason, message) = (problem.reason, problem.message.clone());
+        findings.keys_condition = Some(conditions::ConditionDraft::new(
             conditions::KEYS_PRESENT,
             false,
             reason,
-            words,
+            message,
         ));
         problems.push(problem);
         return (false, false);
     }
-    match keys::keep(seen, &observed.reading, now, steps) {
-        keys::KeyPresence::There => {
+    match keys::plan_keys(inventory, &observed.ledger, now, steps) {
+        keys::KeyPresence::Present => {
             // Only the ledger knows which keys the open requests need.
-            if observed.reading.tally().is_some() {
-                obstacles.keys = Some(lost_keys::verdict(&name, seen, None));
-                lost_keys::answered(observed, steps);
+            if observed.ledger.summary().is_some() {
+                findings.keys_condition = Some(lost_keys::keys_present_condition(&name, inventory, None));
+                lost_keys::clear_stale_confirmation(observed, steps);
             }
             (true, false)
         }
-        keys::KeyPresence::Waits => {
-            obstacles.waits.push(waits_for_ledger());
+        keys::KeyPresence::AwaitingLedger => {
+            findings.waiting_for.push(waiting_message());
             (false, false)
         }
         keys::KeyPresence::Lost(loss) => {
-            obstacles.keys = Some(lost_keys::verdict(&name, seen, Some(&loss)));
-            match lost_keys::decide(observed, &loss, now, steps) {
-                LossDecision::None => {
-                    if loss.stops() {
-                        problems.push(loss.problem(&name));
+            findings.keys_condition = Some(lost_keys::keys_present_condition(&name, inventory, Some(&loss)));
+            match lost_keys::plan_recovery(observed, &loss, now, steps) {
+                LossDecision::Undecided => {
+                    if loss.blocks_startup() {
+                        problems.push(loss.to_problem(&name));
                     }
-                    (!loss.stops(), false)
+                    (!loss.blocks_startup(), false)
                 }
-                LossDecision::GoOn => {
-                    obstacles.waits.push(if matches!(observed.reading, TallyReading::Known(_)) {
+                LossDecision::Accepted => {
+                    findings.waiting_for.push(if matches!(observed.ledger, LedgerState::Known(_)) {
                         "waiting for the gateways to stop before replacing the lost encryption keys"
                             .to_owned()
                     } else {
-                        waits_for_ledger()
+                        waiting_message()
                     });
                     (false, true)
                 }
@@ -253,7 +253,7 @@ fn provide_keys(
 }
 
 /// Describes the object that `step` creates, if request processing depends on it.
-fn needed_by_requests(step: &Step) -> Option<String> {
+fn describe_required_object(step: &Step) -> Option<String> {
     match step {
         Step::Create(ChildKind::PodDisruptionBudget | ChildKind::HorizontalPodAutoscaler, _) => {
             None
@@ -262,20 +262,20 @@ fn needed_by_requests(step: &Step) -> Option<String> {
             let name = object["metadata"]["name"].as_str().unwrap_or_default();
             Some(format!("{kind:?} {name}"))
         }
-        Step::Bind(asker) => Some(format!("the {}'s ClusterRoleBinding", asker.component())),
+        Step::CreateBinding(component) => Some(format!("the {}'s ClusterRoleBinding", component.label_value())),
         _ => None,
     }
 }
 
 /// Plans only the renewal of keys and certificates. A workflow without keys accepts no requests
 /// yet, so it needs no renewal.
-fn upkeep(observed: &Observed, now: Timestamp) -> Vec<Step> {
+fn plan_renewals(observed: &ObservedState, now: Timestamp) -> Vec<Step> {
     let mut steps = Vec::new();
     if observed.keys.is_some() {
-        keys::keep(observed.keys.as_ref(), &observed.reading, now, &mut steps);
-        certify(observed, false, now, &mut Obstacles::default(), &mut steps);
+        keys::plan_keys(observed.keys.as_ref(), &observed.ledger, now, &mut steps);
+        ensure_certificates(observed, false, now, &mut PlanFindings::default(), &mut steps);
         if observed.cookie_keys.is_some() {
-            steps.extend(desk::cookie_keys(observed, now));
+            steps.extend(desk::plan_cookie_keys(observed, now));
         }
     }
     steps

@@ -18,13 +18,13 @@ use kube::{Api, ResourceExt as _};
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use super::backlog::reach;
-use super::workflows::Workflows;
-use crate::common::context::{Context, words};
-use crate::common::envelopes::{EnvelopesMap, KeptEnvelopes, entry_key};
+use super::backlog::connect_to_ledger;
+use super::workflows::WorkflowControllerState;
+use crate::common::context::{Context, format_error};
+use crate::common::envelopes::{EnvelopeConfigMap, StoredEnvelopes, entry_key};
 use crate::common::keyring;
 use crate::common::owned_objects::OwnedObjects;
-use crate::geography::References;
+use crate::geography::ReferenceCaches;
 use domicile_api::conditions::event_reasons;
 use domicile_api::{RightsWorkflow, labels, names};
 use domicile_ledger::record;
@@ -33,44 +33,44 @@ use domicile_rules::record::{Checkpoint, Owner, PAYLOAD_TYPE, next};
 use domicile_rules::residency::attestation::seal::NamedKey;
 use domicile_shared::postgres::Session;
 
-const EVERY: Duration = Duration::from_secs(60);
+const SIGN_INTERVAL: Duration = Duration::from_secs(60);
 /// The timeout for checking and signing one audit log.
-const LIMIT: Duration = Duration::from_secs(30);
-const CONCURRENCY: usize = 4;
+const SIGN_TIMEOUT: Duration = Duration::from_secs(30);
+const MAX_CONCURRENT_LEDGERS: usize = 4;
 
 /// Signs the audit logs of all workflows until the process exits.
-pub async fn run(workflows: Arc<Workflows>, references: Arc<References>) {
+pub async fn run(controller_state: Arc<WorkflowControllerState>, references: Arc<ReferenceCaches>) {
     loop {
-        let mut all = references.workflows.state();
+        let mut workflows = references.workflows.state();
         // A shadow workflow has no user actions to audit.
-        all.retain(|w| !w.is_twin() && w.metadata.deletion_timestamp.is_none());
-        futures::stream::iter(all)
-            .for_each_concurrent(CONCURRENCY, |workflow| {
-                let (workflows, references) = (&workflows, &references);
+        workflows.retain(|w| !w.is_twin() && w.metadata.deletion_timestamp.is_none());
+        futures::stream::iter(workflows)
+            .for_each_concurrent(MAX_CONCURRENT_LEDGERS, |workflow| {
+                let (controller_state, references) = (&controller_state, &references);
                 async move {
-                    let signed = timeout(LIMIT, look(workflows, references, &workflow)).await;
-                    let signed = signed.unwrap_or_else(|_| Err(anyhow!("timed out after {}s", LIMIT.as_secs())));
-                    if let Err(error) = signed {
+                    let result = timeout(SIGN_TIMEOUT, connect_and_sign(controller_state, references, &workflow)).await;
+                    let result = result.unwrap_or_else(|_| Err(anyhow!("timed out after {}s", SIGN_TIMEOUT.as_secs())));
+                    if let Err(error) = result {
                         let (name, namespace) = (workflow.name_any(), workflow.namespace().unwrap_or_default());
-                        tracing::warn!(workflow = %name, %namespace, error = words(&error), "failed to sign the audit log");
+                        tracing::warn!(workflow = %name, %namespace, error = format_error(&error), "failed to sign the audit log");
                     }
                 }
             })
             .await;
-        sleep(EVERY).await;
+        sleep(SIGN_INTERVAL).await;
     }
 }
 
-async fn look(
-    workflows: &Workflows,
-    references: &References,
+async fn connect_and_sign(
+    controller_state: &WorkflowControllerState,
+    references: &ReferenceCaches,
     workflow: &RightsWorkflow,
 ) -> anyhow::Result<()> {
-    let Some(store) = references.ledger_of(workflow) else {
+    let Some(store) = references.ledger_store(workflow) else {
         return Ok(());
     };
-    match reach(workflows, workflow, &store).await {
-        Ok(session) => sign(&workflows.ctx, workflow, &session, Timestamp::now()).await,
+    match connect_to_ledger(controller_state, workflow, &store).await {
+        Ok(session) => sign_head(&controller_state.ctx, workflow, &session, Timestamp::now()).await,
         // The `BacklogKnown` condition reports an unreachable ledger.
         Err(_) => Ok(()),
     }
@@ -78,7 +78,7 @@ async fn look(
 
 /// Signs the head of a workflow's audit log if it has changed. `session` must use the observer
 /// role. It is safe to retry after an error.
-pub async fn sign(
+pub async fn sign_head(
     ctx: &Context,
     workflow: &RightsWorkflow,
     session: &Session,
@@ -86,56 +86,56 @@ pub async fn sign(
 ) -> anyhow::Result<()> {
     let name = workflow.name_any();
     let namespace = workflow.namespace().unwrap_or_default();
-    let map = EnvelopesMap {
+    let config_map = EnvelopeConfigMap {
         api: Api::namespaced(ctx.client.clone(), &namespace),
         name: names::rights::record(&name),
-        of: (labels::RECORD_OF, name.clone()),
+        owner_label: (labels::RECORD_OF, name.clone()),
     };
-    let kept = map.read("workflow").await?;
-    let last = newest(kept.as_ref()).with_context(|| {
+    let stored = config_map.read("workflow").await?;
+    let last = latest_checkpoint(stored.as_ref()).with_context(|| {
         format!(
             "failed to verify the audit log checkpoint in ConfigMap {} (delete the ConfigMap to have the operator sign the audit log \
              again)",
-            map.name
+            config_map.name
         )
     })?;
-    let number = last.as_ref().map_or(0, |(said, _)| said.number);
+    let number = last.as_ref().map_or(0, |(checkpoint, _)| checkpoint.number);
     let head = record::head(session, number).await.map_err(Error::msg)?;
-    if let (Some((said, signature)), Some(there)) = (&last, &head.signed)
-        && there.hash == said.hash
-        && there.signature != Some(serde_json::to_value(signature)?)
+    if let (Some((checkpoint, signature)), Some(in_ledger)) = (&last, &head.signed)
+        && in_ledger.hash == checkpoint.hash
+        && in_ledger.signature != Some(serde_json::to_value(signature)?)
     {
         // The ledger was unreachable when this checkpoint was signed, or has since lost the
         // signature.
-        let kept = record::sign(session, number, signature).await;
-        kept.map_err(Error::msg)?;
+        let stored = record::sign(session, number, signature).await;
+        stored.map_err(Error::msg)?;
     }
     let owner = Owner {
         namespace: &namespace,
         workflow: &name,
         months: workflow.spec.retention.closed_requests_months,
     };
-    let before = last.as_ref().map(|(said, _)| said);
-    let Some(next) = next(before, &head, owner, now) else {
+    let previous = last.as_ref().map(|(checkpoint, _)| checkpoint);
+    let Some(next) = next(previous, &head, owner, now) else {
         return Ok(());
     };
-    let keyring = keyring::read(&ctx.client, &ctx.namespace).await?;
+    let keyring = keyring::load_or_create(&ctx.client, &ctx.namespace).await?;
     let key = keyring.current();
     let signature = Signature {
         key: NamedKey::from(&key.public()),
         envelope: key.sign_as(PAYLOAD_TYPE, &next)?,
     };
-    let old = kept.clone().unwrap_or_default();
+    let old = stored.clone().unwrap_or_default();
     let envelope = serde_json::to_string(&signature.envelope)?;
     let entry = (entry_key(next.number), envelope);
-    let mut data = old.changes(old.entries.len(), entry, &key.public());
+    let mut data = old.append_patch(old.entries.len(), entry, &key.public());
     // For administrators, and for `verify --head`.
     data.insert("head".to_owned(), Value::String(next.hash.clone()));
-    map.write(kept.as_ref(), data).await?;
+    config_map.write(stored.as_ref(), data).await?;
     // Auditors filter the operator's log by this message, so it must not change.
     tracing::info!(workflow = %name, %namespace, number = next.number, hash = %next.hash, "record signed");
     let loss = next.losses.last();
-    if let Some(loss) = loss.filter(|loss| before.and_then(|b| b.losses.last()) != Some(*loss)) {
+    if let Some(loss) = loss.filter(|loss| previous.and_then(|b| b.losses.last()) != Some(*loss)) {
         let note = format!(
             "audit log entry {}, which the operator signed at {}, is no longer in the ledger: entries were modified or deleted, or \
              the ledger was restored to an earlier point in time",
@@ -145,24 +145,24 @@ pub async fn sign(
             workflow = %name, %namespace, number = loss.number, signed_at = %loss.signed_at,
             "a signed audit log entry is no longer in the ledger"
         );
-        OwnedObjects::of(ctx, workflow, "workflow", labels::WORKFLOW)
-            .tell(event_reasons::RECORD_BROKEN, true, &note)
+        OwnedObjects::new(ctx, workflow, "workflow", labels::WORKFLOW)
+            .emit_event(event_reasons::RECORD_BROKEN, true, &note)
             .await;
     }
-    let kept = record::sign(session, next.number, &signature).await;
-    kept.map_err(Error::msg)
+    let stored = record::sign(session, next.number, &signature).await;
+    stored.map_err(Error::msg)
 }
 
 /// Returns the most recent stored checkpoint and its signature, after verifying the signature.
-fn newest(kept: Option<&KeptEnvelopes>) -> anyhow::Result<Option<(Checkpoint, Signature)>> {
-    let Some(kept) = kept else { return Ok(None) };
-    let mut entries = kept.entries()?;
+fn latest_checkpoint(stored: Option<&StoredEnvelopes>) -> anyhow::Result<Option<(Checkpoint, Signature)>> {
+    let Some(stored) = stored else { return Ok(None) };
+    let mut entries = stored.parse()?;
     let Some(envelope) = entries.envelopes.pop() else {
         return Ok(None);
     };
     let key = entries.keys.get(envelope.keyid());
     let key = key.context("the public key for its signature is missing")?;
-    let said = envelope.open_as(PAYLOAD_TYPE, key)?;
+    let checkpoint = envelope.open_as(PAYLOAD_TYPE, key)?;
     let key = NamedKey::from(key);
-    Ok(Some((said, Signature { key, envelope })))
+    Ok(Some((checkpoint, Signature { key, envelope })))
 }

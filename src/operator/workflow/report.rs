@@ -11,21 +11,21 @@ use kube::runtime::events::{Event, EventType};
 use kube::{Api, Resource, ResourceExt};
 use serde_json::json;
 
-use super::assess::Draft;
-use super::workflows::Workflows;
-use crate::common::context::{bounded, words};
-use crate::common::events::readiness_changed;
-use crate::common::owned_objects::{ACTION, is_conflict, is_not_found, short};
+use super::assess::StatusDraft;
+use super::workflows::WorkflowControllerState;
+use crate::common::context::{call_api, format_error};
+use crate::common::events::readiness_event;
+use crate::common::owned_objects::{EVENT_ACTION, is_conflict, is_not_found, truncate_note};
 use domicile_api::rights_workflow::RightsWorkflowStatus;
 use domicile_api::{GROUP, RightsWorkflow, VERSION, conditions, names};
 
 /// Builds the status from `draft`, keeping the transition times of unchanged conditions.
 #[must_use]
-pub fn status(workflow: &RightsWorkflow, draft: &Draft, now: Timestamp) -> RightsWorkflowStatus {
+pub fn build_status(workflow: &RightsWorkflow, draft: &StatusDraft, now: Timestamp) -> RightsWorkflowStatus {
     let old = workflow.status.clone().unwrap_or_default();
     let generation = workflow.metadata.generation;
     RightsWorkflowStatus {
-        conditions: conditions::merge(&old.conditions, &draft.verdicts, generation, now),
+        conditions: conditions::merge(&old.conditions, &draft.conditions, generation, now),
         observed_generation: generation,
         pools: draft.pools.clone(),
         backlog: draft.backlog.clone(),
@@ -35,12 +35,12 @@ pub fn status(workflow: &RightsWorkflow, draft: &Draft, now: Timestamp) -> Right
 /// Returns whether the new status must be written. Changes to backlog counters count only if
 /// `counters_due` is set, or if the backlog became empty or non-empty.
 #[must_use]
-pub fn due(old: &RightsWorkflowStatus, new: &RightsWorkflowStatus, may_report: bool) -> bool {
+pub fn needs_write(old: &RightsWorkflowStatus, new: &RightsWorkflowStatus, counters_due: bool) -> bool {
     let mut old = old.clone();
     // The API server keeps list entries in insertion order, which is not significant.
     old.pools.sort_by(|a, b| a.region.cmp(&b.region));
-    let emptied = |s: &RightsWorkflowStatus| s.backlog.as_ref().map(|b| b.open == 0);
-    if !may_report && emptied(&old) == emptied(new) {
+    let is_backlog_empty = |s: &RightsWorkflowStatus| s.backlog.as_ref().map(|b| b.open == 0);
+    if !counters_due && is_backlog_empty(&old) == is_backlog_empty(new) {
         old.backlog.clone_from(&new.backlog);
     }
     old != *new
@@ -48,7 +48,7 @@ pub fn due(old: &RightsWorkflowStatus, new: &RightsWorkflowStatus, may_report: b
 
 /// The conditions that cause a warning event when they become false or change their reason while
 /// false. `Ready` has its own events.
-const TOLD: [&str; 7] = [
+const WARNING_CONDITIONS: [&str; 7] = [
     conditions::KEYS_PRESENT,
     conditions::TARGETS_READY,
     conditions::RULES_COMPLETE,
@@ -61,21 +61,21 @@ const TOLD: [&str; 7] = [
 /// Returns warning events for newly failed conditions, except those whose message `Ready` already
 /// reports.
 #[must_use]
-pub fn news(old: &[Condition], new: &[Condition]) -> Vec<Event> {
-    let of = |all: &[Condition], kind: &str| all.iter().find(|c| c.type_ == kind).cloned();
-    let ready = of(new, conditions::READY).map(|c| c.message);
-    let wrong = TOLD.into_iter().filter_map(|kind| of(new, kind));
-    wrong
+pub fn warning_events(old: &[Condition], new: &[Condition]) -> Vec<Event> {
+    let find = |list: &[Condition], kind: &str| list.iter().find(|c| c.type_ == kind).cloned();
+    let ready = find(new, conditions::READY).map(|c| c.message);
+    let candidates = WARNING_CONDITIONS.into_iter().filter_map(|kind| find(new, kind));
+    candidates
         .filter(|c| c.status == "False" && ready.as_ref() != Some(&c.message))
         .filter(|c| {
-            let before = of(old, &c.type_);
+            let before = find(old, &c.type_);
             before.is_none_or(|b| b.status != c.status || b.reason != c.reason)
         })
         .map(|c| Event {
             type_: EventType::Warning,
             reason: c.reason,
-            note: Some(short(&c.message)),
-            action: ACTION.to_owned(),
+            note: Some(truncate_note(&c.message)),
+            action: EVENT_ACTION.to_owned(),
             secondary: None,
         })
         .collect()
@@ -83,18 +83,18 @@ pub fn news(old: &[Condition], new: &[Condition]) -> Vec<Event> {
 
 /// Writes the status if needed, and records events for the changes.
 pub async fn report(
-    workflows: &Workflows,
+    controller_state: &WorkflowControllerState,
     workflow: &RightsWorkflow,
-    draft: &Draft,
+    draft: &StatusDraft,
     now: Timestamp,
 ) -> anyhow::Result<()> {
-    let (ctx, backlogs) = (&workflows.ctx, &workflows.backlogs);
-    let new = status(workflow, draft, now);
+    let (ctx, backlogs) = (&controller_state.ctx, &controller_state.backlogs);
+    let new = build_status(workflow, draft, now);
     let old = workflow.status.clone().unwrap_or_default();
     let uid = workflow.uid().unwrap_or_default();
-    if !due(&old, &new, backlogs.may_report(&uid)) {
+    if !needs_write(&old, &new, backlogs.is_report_due(&uid)) {
         if old.backlog == new.backlog {
-            backlogs.remember_reported(&uid, new.backlog.as_ref());
+            backlogs.mark_reported(&uid, new.backlog.as_ref());
         }
         return Ok(());
     }
@@ -107,26 +107,26 @@ pub async fn report(
     });
     let params = PatchParams::apply(names::OPERATOR_FIELD_MANAGER).force();
     let name = workflow.name_any();
-    let written = bounded(
+    let result = call_api(
         "update the status of the workflow",
         api.patch_status(&name, &params, &Patch::Apply(patch)),
     )
     .await;
-    match written {
-        Ok(_) => backlogs.remember_reported(&uid, new.backlog.as_ref()),
+    match result {
+        Ok(_) => backlogs.mark_reported(&uid, new.backlog.as_ref()),
         Err(error) if is_not_found(&error) || is_conflict(&error) => return Ok(()),
         Err(error) => return Err(error),
     }
     let reference = workflow.object_ref(&());
-    let readiness = readiness_changed(&old.conditions, &new.conditions);
+    let readiness = readiness_event(&old.conditions, &new.conditions);
     for event in readiness
         .into_iter()
-        .chain(news(&old.conditions, &new.conditions))
+        .chain(warning_events(&old.conditions, &new.conditions))
     {
         // A failure to record an event must not fail the reconciliation.
-        let written = bounded("create an event", ctx.recorder.publish(&event, &reference));
-        if let Err(error) = written.await {
-            tracing::warn!(workflow = %name, %namespace, error = words(&error), "failed to record a Kubernetes event");
+        let result = call_api("create an event", ctx.recorder.publish(&event, &reference));
+        if let Err(error) = result.await {
+            tracing::warn!(workflow = %name, %namespace, error = format_error(&error), "failed to record a Kubernetes event");
         }
     }
     Ok(())

@@ -12,7 +12,7 @@ use std::fmt;
 
 use super::build::{DESK, GATEWAY};
 use super::child_kinds::ChildKind;
-use crate::common::certificates::Use;
+use crate::common::certificates::CertificateUsage;
 use domicile_api::names::rights as names;
 use domicile_api::privacy_data_store::RightsAccess;
 
@@ -38,26 +38,26 @@ pub enum Step {
         /// The days that get a key.
         epochs: BTreeSet<Date>,
         /// The accepted loss, if the new keys replace lost ones.
-        accepted: Option<Accepted>,
+        accepted: Option<AcceptedKeyLoss>,
     },
     /// Replaces lost keys and keeps the valid ones.
-    MendKeys {
+    ReplaceLostKeys {
         /// The names of the corrupt keys to remove.
         damaged: BTreeSet<String>,
         /// The days that get a new key.
         epochs: BTreeSet<Date>,
-        accepted: Accepted,
+        accepted: AcceptedKeyLoss,
         /// The resource version of the Secret at planning time.
         version: String,
     },
     /// Adds daily keys.
-    AddEpochs {
+    AddDailyKeys {
         epochs: BTreeSet<Date>,
         /// The resource version of the Secret at planning time.
         version: String,
     },
     /// Destroys the keys of days on which no open request was submitted.
-    DestroyEpochs {
+    DestroyDailyKeys {
         epochs: BTreeSet<Date>,
         /// The resource version of the Secret at planning time.
         version: String,
@@ -67,16 +67,16 @@ pub enum Step {
         epochs: BTreeSet<Date>,
     },
     /// Issues or renews a certificate.
-    IssueCertificate(WantedCertificate),
+    IssueCertificate(DesiredCertificate),
     /// Updates the CA bundle in a certificate Secret and keeps the certificate.
-    Entrust(WantedCertificate),
+    UpdateCaBundle(DesiredCertificate),
     /// Creates a child object, which must not exist yet.
     Create(ChildKind, Box<Value>),
     /// Updates a child object to its desired state.
     Update(ChildKind, Box<DynamicObject>),
     /// Deletes an object, with its UID as a precondition.
     Delete {
-        object: Object,
+        object: ObjectKind,
         name: String,
         uid: String,
     },
@@ -88,10 +88,10 @@ pub enum Step {
     },
     /// Creates the ClusterRoleBinding that lets a component authenticate tokens and authorize
     /// users.
-    Bind(Asker),
+    CreateBinding(Frontend),
     /// Deletes a component's ClusterRoleBinding.
-    Unbind {
-        asker: Asker,
+    DeleteBinding {
+        component: Frontend,
         /// The UID of the binding.
         uid: String,
     },
@@ -102,7 +102,7 @@ pub enum Step {
         value: String,
     },
     /// Records a warning event.
-    Tell {
+    EmitEvent {
         reason: &'static str,
         /// The event message. It must not contain personal data.
         note: String,
@@ -111,14 +111,14 @@ pub enum Step {
 
 /// A component that serves users, and calls the API server to authenticate and authorize them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asker {
+pub enum Frontend {
     Gateway,
     Desk,
 }
 
-impl Asker {
+impl Frontend {
     #[must_use]
-    pub fn account(self, workflow: &str) -> String {
+    pub fn service_account_name(self, workflow: &str) -> String {
         match self {
             Self::Gateway => names::gateway(workflow),
             Self::Desk => names::desk(workflow),
@@ -127,7 +127,7 @@ impl Asker {
 
     /// Returns the name of the component's ClusterRoleBinding.
     #[must_use]
-    pub fn binding(self, namespace: &str, workflow: &str) -> String {
+    pub fn binding_name(self, namespace: &str, workflow: &str) -> String {
         match self {
             Self::Gateway => names::gateway_binding(namespace, workflow),
             Self::Desk => names::desk_binding(namespace, workflow),
@@ -136,7 +136,7 @@ impl Asker {
 
     /// Returns the value of the component label.
     #[must_use]
-    pub fn component(self) -> &'static str {
+    pub fn label_value(self) -> &'static str {
         match self {
             Self::Gateway => GATEWAY,
             Self::Desk => DESK,
@@ -146,8 +146,8 @@ impl Asker {
 
 /// An administrator's acceptance of a key loss, which is stored with the new keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Accepted {
-    pub word: String,
+pub struct AcceptedKeyLoss {
+    pub confirmation_code: String,
     /// All requests submitted before this time are unreadable.
     pub lost_at: Option<Timestamp>,
     /// Requests encrypted with the key of one of these days are unreadable if they were submitted
@@ -157,27 +157,27 @@ pub struct Accepted {
 
 /// A certificate that the workflow needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WantedCertificate {
+pub struct DesiredCertificate {
     /// The name of the Secret that holds the certificate.
     pub secret: String,
     /// The store whose CA signs the certificate.
     pub store: String,
     pub common_name: String,
     /// The subject alternative names, sorted.
-    pub names: Vec<String>,
-    pub purpose: Use,
+    pub dns_names: Vec<String>,
+    pub purpose: CertificateUsage,
 }
 
 /// The kind of object that a step deletes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Object {
+pub enum ObjectKind {
     Secret,
     Child(ChildKind),
 }
 
-fn days(all: &BTreeSet<Date>) -> String {
-    let all: Vec<String> = all.iter().map(ToString::to_string).collect();
-    all.join(", ")
+fn format_days(days: &BTreeSet<Date>) -> String {
+    let days: Vec<String> = days.iter().map(ToString::to_string).collect();
+    days.join(", ")
 }
 
 impl fmt::Display for Step {
@@ -195,15 +195,15 @@ impl fmt::Display for Step {
                 )
             }
             Self::CreateKeys { .. } => write!(f, "create the encryption keys"),
-            Self::MendKeys { .. } => write!(f, "replace the lost encryption keys"),
-            Self::AddEpochs { epochs, .. } => {
-                write!(f, "add the encryption keys for {}", days(epochs))
+            Self::ReplaceLostKeys { .. } => write!(f, "replace the lost encryption keys"),
+            Self::AddDailyKeys { epochs, .. } => {
+                write!(f, "add the encryption keys for {}", format_days(epochs))
             }
-            Self::DestroyEpochs { epochs, .. } => {
-                write!(f, "destroy the encryption keys for {}", days(epochs))
+            Self::DestroyDailyKeys { epochs, .. } => {
+                write!(f, "destroy the encryption keys for {}", format_days(epochs))
             }
             Self::RenewCookieKeys { epochs } => {
-                write!(f, "renew the desk's cookie keys for {}", days(epochs))
+                write!(f, "renew the desk's cookie keys for {}", format_days(epochs))
             }
             Self::IssueCertificate(c) => {
                 write!(
@@ -212,7 +212,7 @@ impl fmt::Display for Step {
                     c.common_name, c.store
                 )
             }
-            Self::Entrust(c) => write!(
+            Self::UpdateCaBundle(c) => write!(
                 f,
                 "update the CA bundle of store {} in Secret {}",
                 c.store, c.secret
@@ -224,16 +224,16 @@ impl fmt::Display for Step {
             ),
             Self::Update(kind, object) => write!(f, "update {kind:?} {}", object.name_any()),
             Self::Delete { object, name, .. } => match object {
-                Object::Secret => write!(f, "delete Secret {name}"),
-                Object::Child(kind) => write!(f, "delete {kind:?} {name}"),
+                ObjectKind::Secret => write!(f, "delete Secret {name}"),
+                ObjectKind::Child(kind) => write!(f, "delete {kind:?} {name}"),
             },
             Self::Fence { name, .. } => write!(f, "fence pod {name}"),
-            Self::Bind(asker) => write!(f, "create the {}'s ClusterRoleBinding", asker.component()),
-            Self::Unbind { asker, .. } => {
-                write!(f, "delete the {}'s ClusterRoleBinding", asker.component())
+            Self::CreateBinding(component) => write!(f, "create the {}'s ClusterRoleBinding", component.label_value()),
+            Self::DeleteBinding { component, .. } => {
+                write!(f, "delete the {}'s ClusterRoleBinding", component.label_value())
             }
             Self::RemoveAnnotation { name, .. } => write!(f, "remove the annotation {name}"),
-            Self::Tell { reason, note } => write!(f, "record event {reason}: {note}"),
+            Self::EmitEvent { reason, note } => write!(f, "record event {reason}: {note}"),
         }
     }
 }

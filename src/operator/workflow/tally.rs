@@ -13,11 +13,11 @@ use domicile_ledger::{Counts, HeldUp, StepCount};
 
 /// The number of consecutive failed reads after which the previous result is stale. Fewer are
 /// tolerated because a failover takes about a second.
-pub const FORGIVEN: u32 = 3;
+pub const FAILURE_THRESHOLD: u32 = 3;
 
 /// The result of one read of a ledger.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Tally {
+pub struct LedgerSummary {
     /// The number of open requests.
     pub open: i64,
     /// The number of open requests that are past their legal deadline.
@@ -29,24 +29,24 @@ pub struct Tally {
     /// Whether the ledger has no requests, open or closed, and no record of erased data subjects.
     pub empty: bool,
     /// The time of the read, by the ledger's clock.
-    pub at: Timestamp,
+    pub read_at: Timestamp,
     /// Whether any request matched no data and needs a manual review.
     pub in_review: bool,
     /// The targets that are failing for all requests, as reported by the workers.
-    pub failing: Vec<Failing>,
+    pub failing: Vec<TargetFailure>,
     /// The targets that are failing for some requests.
-    pub refusing: Vec<Failing>,
+    pub partially_failing: Vec<TargetFailure>,
     /// The targets that were removed from the spec while requests still wait for them.
     pub retired: BTreeSet<String>,
     /// The findings of the workers' coverage scans, with their target names.
     pub findings: BTreeSet<(String, Finding)>,
     /// The regions whose workers found omissions. `None` if no request is blocked by an omission.
-    pub held: Option<BTreeSet<String>>,
+    pub omission_regions: Option<BTreeSet<String>>,
 }
 
 /// The failure of a target that requests are waiting for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failing {
+pub struct TargetFailure {
     pub target: String,
     /// The error category.
     pub reason: String,
@@ -54,39 +54,39 @@ pub struct Failing {
     pub detail: String,
 }
 
-impl From<&Counts> for Tally {
+impl From<&Counts> for LedgerSummary {
     fn from(counts: &Counts) -> Self {
-        let number = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
+        let to_i64 = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
         let nearest = counts.nearest_deadline();
-        let failing = |target: &str, why: &HeldUp| Failing {
+        let to_failure = |target: &str, failure: &HeldUp| TargetFailure {
             target: target.to_owned(),
-            reason: why.reason.clone(),
-            detail: why.detail.clone(),
+            reason: failure.reason.clone(),
+            detail: failure.detail.clone(),
         };
         // Only the name of a removed target is needed.
         let (retired, current): (Vec<&StepCount>, Vec<_>) =
             counts.steps.iter().partition(|s| s.retired);
-        let said = |why: fn(&StepCount) -> Option<&HeldUp>| {
-            let all = current.iter();
-            let all = all.filter_map(|s| Some(failing(&s.target, why(s)?)));
-            let mut all: Vec<Failing> = all.collect();
+        let collect_failures = |failure: fn(&StepCount) -> Option<&HeldUp>| {
+            let failures = current.iter();
+            let failures = failures.filter_map(|s| Some(to_failure(&s.target, failure(s)?)));
+            let mut failures: Vec<TargetFailure> = failures.collect();
             // A target whose regions changed has several entries.
-            all.dedup();
-            all
+            failures.dedup();
+            failures
         };
-        let left_out = counts.findings.iter();
-        let left_out = left_out.filter(|f| f.finding.weight == Weight::LeavesOut);
+        let omissions = counts.findings.iter();
+        let omissions = omissions.filter(|f| f.finding.weight == Weight::LeavesOut);
         Self {
-            held: (counts.held > 0).then(|| left_out.map(|f| f.region.clone()).collect()),
-            open: number(counts.open()),
-            overdue: number(counts.requests.iter().map(|r| r.overdue).sum()),
+            omission_regions: (counts.held > 0).then(|| omissions.map(|f| f.region.clone()).collect()),
+            open: to_i64(counts.open()),
+            overdue: to_i64(counts.requests.iter().map(|r| r.overdue).sum()),
             nearest_deadline: nearest.and_then(|t| Timestamp::from_second(t.as_second()).ok()),
             epochs: counts.epochs.iter().copied().collect(),
             empty: counts.empty,
-            at: counts.at,
+            read_at: counts.at,
             in_review: counts.nobody_found() > 0,
-            failing: said(|s| s.held_up.as_ref()),
-            refusing: said(|s| s.last_failure.as_ref().filter(|_| s.held_up.is_none())),
+            failing: collect_failures(|s| s.held_up.as_ref()),
+            partially_failing: collect_failures(|s| s.last_failure.as_ref().filter(|_| s.held_up.is_none())),
             retired: retired.iter().map(|s| s.target.clone()).collect(),
             // The set deduplicates identical findings from several regions.
             findings: counts
@@ -108,27 +108,27 @@ impl From<&Counts> for Tally {
 
 /// The last known state of a ledger.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum TallyReading {
+pub enum LedgerState {
     /// The ledger has not been read yet.
     #[default]
-    Never,
+    Unread,
     /// The ledger was read successfully within about the last 30 seconds.
-    Known(Tally),
+    Known(LedgerSummary),
     /// The ledger cannot be read.
     Failed {
-        why: &'static str,
+        cause: &'static str,
         /// The result of the last successful read.
-        last: Option<Tally>,
+        last: Option<LedgerSummary>,
     },
 }
 
-impl TallyReading {
+impl LedgerState {
     /// Returns the result of the last successful read, even if it is stale.
     #[must_use]
-    pub fn tally(&self) -> Option<&Tally> {
+    pub fn summary(&self) -> Option<&LedgerSummary> {
         match self {
-            Self::Never => None,
-            Self::Known(tally) => Some(tally),
+            Self::Unread => None,
+            Self::Known(summary) => Some(summary),
             Self::Failed { last, .. } => last.as_ref(),
         }
     }
@@ -136,13 +136,13 @@ impl TallyReading {
     /// Returns the state after a read attempt. `failures` is the number of consecutive failed
     /// attempts, including this one.
     #[must_use]
-    pub fn after(self, attempt: Result<Tally, &'static str>, failures: u32) -> Self {
+    pub fn after_attempt(self, attempt: Result<LedgerSummary, &'static str>, failures: u32) -> Self {
         match (attempt, self) {
-            (Ok(tally), _) => Self::Known(tally),
-            (Err(_), Self::Known(tally)) if failures < FORGIVEN => Self::Known(tally),
-            (Err(why), before) => Self::Failed {
-                why,
-                last: before.tally().cloned(),
+            (Ok(summary), _) => Self::Known(summary),
+            (Err(_), Self::Known(summary)) if failures < FAILURE_THRESHOLD => Self::Known(summary),
+            (Err(cause), before) => Self::Failed {
+                cause,
+                last: before.summary().cloned(),
             },
         }
     }
@@ -154,40 +154,40 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn counts_come_to_what_is_wrong_with_which_target() {
-        let step = |target: &str, more: serde_json::Value| {
+    fn classifies_target_failures_from_ledger_counts() {
+        let step = |target: &str, overrides: serde_json::Value| {
             let mut step = json!({
                 "target": target, "regions": ["us-west"], "parked": 0, "ready": 1, "leased": 0, "waiting": 0, "settling": 0,
                 "done": 0, "failing": 1, "raised": 0, "overdue": 0,
             });
             step.as_object_mut()
                 .unwrap()
-                .extend(more.as_object().unwrap().clone());
+                .extend(overrides.as_object().unwrap().clone());
             step
         };
-        let why = json!({ "reason": "refused", "detail": "why" });
+        let failure = json!({ "reason": "refused", "detail": "why" });
         let finding = |region: &str| json!({ "target": "a", "region": region, "weight": "leaves-out", "detail": "view v" });
         let mut counts: Counts = serde_json::from_value(json!({
             "at": "2027-01-01T00:00:00Z", "epochs": [], "empty": false,
             "requests": [{ "state": "in-review", "count": 1, "overdue": 0, "within_day": 0, "within_week": 0, "within_month": 1 }],
             "steps": [
-                step("a", json!({ "last_failure": why })),
-                step("b", json!({ "last_failure": why, "held_up": why })),
-                step("old", json!({ "last_failure": why, "retired": true })),
+                step("a", json!({ "last_failure": failure })),
+                step("b", json!({ "last_failure": failure, "held_up": failure })),
+                step("old", json!({ "last_failure": failure, "retired": true })),
             ],
             "findings": [finding("us-west"), finding("us-east")],
         }))
         .unwrap();
-        let tally = Tally::from(&counts);
-        let names = |all: &[Failing]| all.iter().map(|f| f.target.clone()).collect::<Vec<_>>();
-        assert!(tally.in_review && tally.open == 1);
-        assert_eq!(names(&tally.refusing), ["a"]);
-        assert_eq!(names(&tally.failing), ["b"]);
-        assert_eq!(tally.retired, ["old".to_owned()].into());
-        assert_eq!(tally.findings.len(), 1, "identical findings of two regions are deduplicated");
-        assert_eq!(tally.held, None);
+        let summary = LedgerSummary::from(&counts);
+        let names = |failures: &[TargetFailure]| failures.iter().map(|f| f.target.clone()).collect::<Vec<_>>();
+        assert!(summary.in_review && summary.open == 1);
+        assert_eq!(names(&summary.partially_failing), ["a"]);
+        assert_eq!(names(&summary.failing), ["b"]);
+        assert_eq!(summary.retired, ["old".to_owned()].into());
+        assert_eq!(summary.findings.len(), 1, "identical findings of two regions are deduplicated");
+        assert_eq!(summary.omission_regions, None);
         counts.held = 1;
         let both = ["us-east", "us-west"].map(str::to_owned);
-        assert_eq!(Tally::from(&counts).held, Some(both.into()));
+        assert_eq!(LedgerSummary::from(&counts).omission_regions, Some(both.into()));
     }
 }

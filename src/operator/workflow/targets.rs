@@ -12,9 +12,9 @@ use kube::ResourceExt;
 
 use super::build::WORKER;
 use super::desk;
-use super::observe::{Observed, named_stores};
+use super::observe::{ObservedState, referenced_stores};
 use super::rules;
-use super::tally::Failing;
+use super::tally::TargetFailure;
 use crate::store::primary;
 use domicile_api::conditions::{ConditionDraft, reasons};
 use domicile_api::rights_targets::SecretKeyRef;
@@ -22,18 +22,18 @@ use domicile_api::{PrivacyDataStore, RightsWorkflow, conditions, labels};
 use domicile_ledger::model::Weight;
 
 /// The maximum number of a Secret's keys listed in a message.
-const KEYS_NAMED: usize = 10;
+const MAX_LISTED_KEYS: usize = 10;
 
 /// The key names of a Secret, or `None` if the Secret does not exist.
 pub type SecretKeys = Option<BTreeSet<String>>;
 
 /// An issue that keeps requests from completing.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Hindrance {
+pub struct TargetIssue {
     /// Whether the issue makes the workflow not ready, because nothing completes at the target
     /// until an administrator acts. Other issues may resolve by themselves, such as an outage or a
     /// table that has not been created yet.
-    pub blocks: bool,
+    pub blocks_readiness: bool,
     /// The condition reason.
     pub reason: &'static str,
     /// A description of the issue and its remedy.
@@ -42,107 +42,107 @@ pub struct Hindrance {
 
 /// Returns the names of the Secrets that the targets and the desk reference.
 #[must_use]
-pub fn named_secrets(workflow: &RightsWorkflow) -> BTreeSet<&str> {
+pub fn referenced_secrets(workflow: &RightsWorkflow) -> BTreeSet<&str> {
     let targets = workflow.spec.targets.iter();
     let keys = targets.flat_map(|t| t.secrets());
     let keys = keys.map(|k| k.name.as_str());
     let desk = workflow.spec.desk.as_ref();
-    keys.chain(desk.into_iter().flat_map(desk::secrets))
+    keys.chain(desk.into_iter().flat_map(desk::referenced_secrets))
         .collect()
 }
 
 /// Returns all known issues, starting with those that block readiness.
 #[must_use]
-pub fn hindrances(observed: &Observed) -> Vec<Hindrance> {
-    let mut all = Vec::new();
-    let mut without = BTreeSet::new();
+pub fn collect_issues(observed: &ObservedState) -> Vec<TargetIssue> {
+    let mut issues = Vec::new();
+    let mut without_credentials = BTreeSet::new();
     for target in &observed.workflow.spec.targets {
         for key in target.secrets() {
-            if let Some(why) = lacking(&observed.named_secrets, key) {
-                without.insert(target.name.as_str());
-                all.push(Hindrance {
-                    blocks: true,
+            if let Some(cause) = missing_key_message(&observed.referenced_secrets, key) {
+                without_credentials.insert(target.name.as_str());
+                issues.push(TargetIssue {
+                    blocks_readiness: true,
                     reason: reasons::CREDENTIALS_MISSING,
-                    message: format!("target {} is missing credentials: {why}", target.name),
+                    message: format!("target {} is missing credentials: {cause}", target.name),
                 });
             }
         }
     }
     let name = observed.workflow.name_any();
-    for store in named_stores(&observed.workflow) {
+    for store in referenced_stores(&observed.workflow) {
         let Some(found) = observed.stores.get(store) else {
             continue;
         };
-        all.extend(kept_volumes(found, &observed.workflow));
+        issues.extend(retained_volumes_issue(found, &observed.workflow));
         // Use only the current primary's report. That of a former primary is stale.
-        let primary = primary::of(found).map(|l| l.name);
+        let primary = primary::current(found).map(|l| l.name);
         let instances = found.status.iter().flat_map(|s| &s.instances);
-        let said = instances.filter(|i| Some(i.name.as_str()) == primary);
-        for trouble in said.flat_map(|i| &i.rights_troubles) {
-            if trouble.workflow == name {
-                all.push(Hindrance {
-                    blocks: trouble.blocks,
+        let is_reported = instances.filter(|i| Some(i.name.as_str()) == primary);
+        for error in is_reported.flat_map(|i| &i.rights_troubles) {
+            if error.workflow == name {
+                issues.push(TargetIssue {
+                    blocks_readiness: error.blocks,
                     reason: reasons::STORE_HINDERS,
-                    message: format!("store {store}: {}", trouble.message),
+                    message: format!("store {store}: {}", error.message),
                 });
             }
         }
     }
-    if let Some(tally) = observed.reading.tally() {
+    if let Some(summary) = observed.ledger.summary() {
         // For a target without credentials, the workers would only repeat that they are missing.
-        let failing = |all: &[Failing]| -> Vec<Failing> {
-            let all = all.iter().filter(|f| !without.contains(f.target.as_str()));
-            all.cloned().collect()
+        let failing = |issues: &[TargetFailure]| -> Vec<TargetFailure> {
+            let issues = issues.iter().filter(|f| !without_credentials.contains(f.target.as_str()));
+            issues.cloned().collect()
         };
-        let (failing, refusing) = (failing(&tally.failing), failing(&tally.refusing));
-        all.extend(
+        let (failing, partially_failing) = (failing(&summary.failing), failing(&summary.partially_failing));
+        issues.extend(
             failing
                 .iter()
-                .map(|f| fails(f, reasons::TARGET_FAILS, "all privacy requests")),
+                .map(|f| failure_issue(f, reasons::TARGET_FAILS, "all privacy requests")),
         );
-        all.extend(
-            refusing
+        issues.extend(
+            partially_failing
                 .iter()
-                .map(|f| fails(f, reasons::REQUESTS_FAIL, "some privacy requests")),
+                .map(|f| failure_issue(f, reasons::REQUESTS_FAIL, "some privacy requests")),
         );
         // Skip findings that are already reported as the cause of failing requests.
-        let said = |target: &str, detail: &str| {
-            let mut all = failing.iter().chain(&refusing);
-            without.contains(target) || all.any(|f| f.target == target && f.detail == detail)
+        let is_reported = |target: &str, detail: &str| {
+            let mut issues = failing.iter().chain(&partially_failing);
+            without_credentials.contains(target) || issues.any(|f| f.target == target && f.detail == detail)
         };
         // Without a worker, the finding is not rechecked until a request arrives.
-        let by = match observed.pods.iter().any(is_worker) {
+        let staleness_note = match observed.pods.iter().any(is_worker) {
             true => "",
             false => {
                 " (last known result, because no worker is running; the check is repeated when a privacy request starts one)"
             }
         };
         let found = rules::findings(observed, Weight::Fails);
-        let found = found.filter(|(target, finding)| !said(target, &finding.detail));
-        all.extend(found.map(|(target, finding)| Hindrance {
-            blocks: false,
+        let found = found.filter(|(target, finding)| !is_reported(target, &finding.detail));
+        issues.extend(found.map(|(target, finding)| TargetIssue {
+            blocks_readiness: false,
             reason: reasons::TARGET_NOT_READY,
-            message: format!("target {target}: {}{by}", finding.detail),
+            message: format!("target {target}: {}{staleness_note}", finding.detail),
         }));
-        all.extend(tally.retired.iter().map(|target| retired(target)));
+        issues.extend(summary.retired.iter().map(|target| removed_target_issue(target)));
     }
-    all.sort_by_key(|h| !h.blocks);
-    all
+    issues.sort_by_key(|issue| !issue.blocks_readiness);
+    issues
 }
 
 /// Returns an issue if a target store retains the volumes of removed instances. As with an offline
 /// standby, erasures do not reach the data on them.
-fn kept_volumes(store: &PrivacyDataStore, workflow: &RightsWorkflow) -> Option<Hindrance> {
-    let (name, kept) = (store.name_any(), &store.status.as_ref()?.kept_volumes);
+fn retained_volumes_issue(store: &PrivacyDataStore, workflow: &RightsWorkflow) -> Option<TargetIssue> {
+    let (name, retained) = (store.name_any(), &store.status.as_ref()?.kept_volumes);
     let targets = workflow.spec.targets.iter();
     let mut stores = targets.filter_map(|t| t.postgresql.as_ref()?.store_ref.as_ref());
-    (!kept.is_empty() && stores.any(|s| s.name == name)).then(|| Hindrance {
-        blocks: false,
+    (!retained.is_empty() && stores.any(|s| s.name == name)).then(|| TargetIssue {
+        blocks_readiness: false,
         reason: reasons::STORE_HINDERS,
         message: format!(
             "store {name}: the retained volumes of removed instances ({}) still hold personal data that erasures cannot reach. Delete \
              their PVCs, as described in the store's Provisioned condition",
-            kept.join(", ")
+            retained.join(", ")
         ),
     })
 }
@@ -153,21 +153,21 @@ fn is_worker(pod: &Pod) -> bool {
         .is_some_and(|c| c == WORKER)
 }
 
-fn fails(failing: &Failing, reason: &'static str, whom: &str) -> Hindrance {
-    Hindrance {
-        blocks: false,
+fn failure_issue(failure: &TargetFailure, reason: &'static str, scope: &str) -> TargetIssue {
+    TargetIssue {
+        blocks_readiness: false,
         reason,
         message: format!(
-            "target {} is failing for {whom}: {} (error category: {})",
-            failing.target, failing.detail, failing.reason
+            "target {} is failing for {scope}: {} (error category: {})",
+            failure.target, failure.detail, failure.reason
         ),
     }
 }
 
 /// Returns the issue for a target that was removed from the spec while requests wait for it.
-fn retired(target: &str) -> Hindrance {
-    Hindrance {
-        blocks: false,
+fn removed_target_issue(target: &str) -> TargetIssue {
+    TargetIssue {
+        blocks_readiness: false,
         reason: reasons::TARGET_RETIRED,
         message: format!(
             "open requests are waiting for target {target}, which was removed from spec.targets. Add the target again, or end its \
@@ -177,42 +177,42 @@ fn retired(target: &str) -> Hindrance {
 }
 
 /// Returns why a referenced Secret key is unavailable, or `None` if it is not known to be missing.
-pub(super) fn lacking(
-    seen: &BTreeMap<String, SecretKeys>,
-    wanted: &SecretKeyRef,
+pub(super) fn missing_key_message(
+    secrets: &BTreeMap<String, SecretKeys>,
+    key_ref: &SecretKeyRef,
 ) -> Option<String> {
-    let SecretKeyRef { name, key } = wanted;
+    let SecretKeyRef { name, key } = key_ref;
     // A Secret that the operator may not read is not reported as missing.
-    let Some(keys) = seen.get(name)? else {
+    let Some(keys) = secrets.get(name)? else {
         return Some(format!("Secret {name} does not exist"));
     };
     if keys.contains(key) {
         return None;
     }
-    let mut there: Vec<&str> = keys.iter().map(String::as_str).take(KEYS_NAMED).collect();
-    if keys.len() > KEYS_NAMED {
-        there.push("…");
+    let mut available: Vec<&str> = keys.iter().map(String::as_str).take(MAX_LISTED_KEYS).collect();
+    if keys.len() > MAX_LISTED_KEYS {
+        available.push("…");
     }
-    let there = if there.is_empty() {
+    let available = if available.is_empty() {
         "the Secret is empty".to_owned()
     } else {
-        format!("available keys: {}", there.join(", "))
+        format!("available keys: {}", available.join(", "))
     };
-    Some(format!("Secret {name} has no key {key} ({there})"))
+    Some(format!("Secret {name} has no key {key} ({available})"))
 }
 
 #[must_use]
-pub fn words<'a>(all: impl IntoIterator<Item = &'a Hindrance>) -> String {
-    let all: Vec<&str> = all.into_iter().map(|h| h.message.as_str()).collect();
-    all.join("; ")
+pub fn join_messages<'a>(issues: impl IntoIterator<Item = &'a TargetIssue>) -> String {
+    let issues: Vec<&str> = issues.into_iter().map(|issue| issue.message.as_str()).collect();
+    issues.join("; ")
 }
 
 /// Returns the `TargetsReady` condition.
 #[must_use]
-pub fn verdict(all: &[Hindrance]) -> ConditionDraft {
+pub fn targets_ready_condition(issues: &[TargetIssue]) -> ConditionDraft {
     let kind = conditions::TARGETS_READY;
-    match all.first() {
-        Some(first) => ConditionDraft::new(kind, false, first.reason, words(all)),
+    match issues.first() {
+        Some(first) => ConditionDraft::new(kind, false, first.reason, join_messages(issues)),
         None => ConditionDraft::new(
             kind,
             true,

@@ -11,8 +11,8 @@
 use kube::ResourceExt;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::observe::Observed;
-use crate::common::policy_use::{Problem, Subject};
+use super::observe::ObservedState;
+use crate::common::policy_use::{Problem, PolicyUsage};
 use domicile_api::conditions::reasons;
 use domicile_api::privacy_data_store::{RightsAccess, TableAccess};
 use domicile_api::residency_policy::Data;
@@ -26,11 +26,11 @@ use domicile_shared::postgres::Database;
 
 /// The part of a workflow's spec that the residency policy permits, and the problems with the rest.
 #[derive(Clone, Debug)]
-pub struct Lawful<'a> {
+pub struct ValidatedSpec<'a> {
     /// The effective permissions of the workflow's policy.
     pub permissions: Permissions,
     /// The regions in which gateways may run, sorted.
-    pub gateways: Vec<String>,
+    pub gateway_regions: Vec<String>,
     /// The worker pools in permitted regions.
     pub pools: Vec<&'a WorkerPool>,
     /// The configuration for the pods. `None` unless every target could be resolved.
@@ -45,21 +45,21 @@ pub struct Lawful<'a> {
 ///
 /// Returns an error only if no validation is possible, for example because the policy does not
 /// exist. All other problems are listed in the result.
-pub fn validate(observed: &Observed) -> Result<Lawful<'_>, Problem> {
+pub fn validate(observed: &ObservedState) -> Result<ValidatedSpec<'_>, Problem> {
     let spec = &observed.workflow.spec;
     let namespace = observed.workflow.namespace().unwrap_or_default();
-    let law = Subject {
+    let resolved = PolicyUsage {
         policy_name: &spec.residency_policy_ref.name,
         policy: observed.policy.as_deref(),
-        ceiling: observed.ceiling.as_deref(),
+        namespace_policy: observed.namespace_policy.as_deref(),
         namespace: &namespace,
         namespace_labels: &observed.namespace_labels,
         regions: &observed.regions,
     }
-    .law()?;
-    let permissions = law.permissions;
-    let mut problems: Vec<Problem> = law.beyond.into_iter().collect();
-    let known = |name: &str| observed.regions.iter().any(|r| r.name_any() == name);
+    .resolve()?;
+    let permissions = resolved.permissions;
+    let mut problems: Vec<Problem> = resolved.exceeds_namespace_policy.into_iter().collect();
+    let region_exists = |name: &str| observed.regions.iter().any(|r| r.name_any() == name);
     let mut pools = Vec::new();
     for pool in &spec.workers.pools {
         if let Err(refusal) = permissions.check(Data::Worker, &pool.region) {
@@ -70,7 +70,7 @@ pub fn validate(observed: &Observed) -> Result<Lawful<'_>, Problem> {
             continue;
         }
         pools.push(pool);
-        if !known(&pool.region) {
+        if !region_exists(&pool.region) {
             problems.push(Problem {
                 reason: reasons::REGION_NOT_FOUND,
                 message: format!(
@@ -80,12 +80,12 @@ pub fn validate(observed: &Observed) -> Result<Lawful<'_>, Problem> {
             });
         }
     }
-    let gateways: Vec<String> = permissions
+    let gateway_regions: Vec<String> = permissions
         .regions(Data::Gateway)
-        .filter(|r| known(r))
+        .filter(|r| region_exists(r))
         .map(str::to_owned)
         .collect();
-    if gateways.is_empty() {
+    if gateway_regions.is_empty() {
         problems.push(Problem {
             reason: reasons::REGION_NOT_PERMITTED,
             message: format!(
@@ -95,25 +95,25 @@ pub fn validate(observed: &Observed) -> Result<Lawful<'_>, Problem> {
             ),
         });
     }
-    let mut lawful = Lawful {
+    let mut validated = ValidatedSpec {
         permissions,
-        gateways,
+        gateway_regions,
         pools,
         config: None,
         access: BTreeMap::new(),
         problems,
     };
-    match resolve(observed, &mut lawful.access) {
-        Ok(config) => lawful.config = Some(config),
-        Err(problems) => lawful.problems.extend(problems),
+    match resolve_config(observed, &mut validated.access) {
+        Ok(config) => validated.config = Some(config),
+        Err(problems) => validated.problems.extend(problems),
     }
-    Ok(lawful)
+    Ok(validated)
 }
 
 /// Resolves the configuration that the pods read, and fills `access` with the access needed in each
 /// store.
-fn resolve(
-    observed: &Observed,
+fn resolve_config(
+    observed: &ObservedState,
     access: &mut BTreeMap<String, RightsAccess>,
 ) -> Result<workflow_file::Workflow, Vec<Problem>> {
     let workflow = &observed.workflow;
@@ -121,24 +121,24 @@ fn resolve(
     let mut problems = Vec::new();
     let ledger = &spec.ledger_ref.name;
     let entry = |access: &mut BTreeMap<String, RightsAccess>, store: &str| {
-        let made = RightsAccess {
+        let initial = RightsAccess {
             workflow: name.clone(),
             drill: workflow.is_twin(),
             ..RightsAccess::default()
         };
-        access.entry(store.to_owned()).or_insert(made).clone()
+        access.entry(store.to_owned()).or_insert(initial).clone()
     };
-    let mut kept = entry(access, ledger);
-    kept.ledger = true;
-    access.insert(ledger.clone(), kept);
+    let mut ledger_access = entry(access, ledger);
+    ledger_access.ledger = true;
+    access.insert(ledger.clone(), ledger_access);
     let database = workflow.ledger_database();
     let ledger = match observed.stores.get(ledger) {
         Some(store) => {
-            problems.extend(in_one_cluster(store, "spec.ledgerRef").err());
-            database_of(store, database)
+            problems.extend(check_single_cluster(store, "spec.ledgerRef").err());
+            store_database(store, database)
         }
         None => {
-            problems.push(not_found(ledger, "spec.ledgerRef"));
+            problems.push(store_not_found(ledger, "spec.ledgerRef"));
             None
         }
     };
@@ -152,19 +152,19 @@ fn resolve(
             && let Some(store) = &postgres.store_ref
             && observed.stores.contains_key(&store.name)
         {
-            let mut wanted = entry(access, &store.name);
-            wanted.tables.extend(tables(postgres));
-            access.insert(store.name.clone(), wanted);
+            let mut store_access = entry(access, &store.name);
+            store_access.tables.extend(table_access(postgres));
+            access.insert(store.name.clone(), store_access);
         }
     }
-    for wanted in access.values_mut() {
-        wanted.tables = merged(std::mem::take(&mut wanted.tables));
+    for store_access in access.values_mut() {
+        store_access.tables = merge_table_access(std::mem::take(&mut store_access.tables));
     }
     // A store without instances is not reported as a problem, because its own status gives the
     // cause.
-    let waits = targets.len() < spec.targets.len();
+    let has_unresolved_targets = targets.len() < spec.targets.len();
     match ledger {
-        Some(ledger) if problems.is_empty() && !waits => Ok(workflow_file::Workflow {
+        Some(ledger) if problems.is_empty() && !has_unresolved_targets => Ok(workflow_file::Workflow {
             name,
             namespace: workflow.namespace().unwrap_or_default(),
             regimes: spec.regimes.clone(),
@@ -196,13 +196,13 @@ fn resolve(
 /// Returns a number that increases with every spec change, and also when the workflow is deleted
 /// and recreated.
 fn revision(workflow: &domicile_api::RightsWorkflow) -> i64 {
-    let made = workflow.metadata.creation_timestamp.as_ref();
-    let made = made.map_or(0, |t| t.0.as_second());
-    made.saturating_mul(1_000_000)
+    let created_at = workflow.metadata.creation_timestamp.as_ref();
+    let created_at = created_at.map_or(0, |t| t.0.as_second());
+    created_at.saturating_mul(1_000_000)
         .saturating_add(workflow.metadata.generation.unwrap_or(0))
 }
 
-fn not_found(store: &str, field: &str) -> Problem {
+fn store_not_found(store: &str, field: &str) -> Problem {
     Problem {
         reason: reasons::STORE_NOT_FOUND,
         message: format!(
@@ -213,7 +213,7 @@ fn not_found(store: &str, field: &str) -> Problem {
 
 /// Rejects a multi-cluster store. If its primary ran in another cluster, the operator there would
 /// not know which access this workflow needs.
-fn in_one_cluster(store: &PrivacyDataStore, field: &str) -> Result<(), Problem> {
+fn check_single_cluster(store: &PrivacyDataStore, field: &str) -> Result<(), Problem> {
     if store.spec.other_clusters().is_empty() {
         return Ok(());
     }
@@ -230,7 +230,7 @@ fn in_one_cluster(store: &PrivacyDataStore, field: &str) -> Result<(), Problem> 
 /// Resolves a target, including the regions whose workers may access it. Returns `None` while the
 /// target's store has no instances.
 fn resolve_target(
-    observed: &Observed,
+    observed: &ObservedState,
     target: &Target,
 ) -> Result<Option<workflow_file::Target>, Problem> {
     let pools: BTreeSet<&str> = observed
@@ -242,12 +242,12 @@ fn resolve_target(
         .map(|p| p.region.as_str())
         .collect();
     if let Some(postgres) = &target.postgresql {
-        follows_listed(&target.name, &postgres.erase, |t| split_or("public", t))?;
+        check_joined_tables(&target.name, &postgres.erase, |t| split_or("public", t))?;
     }
     if let Some(mysql) = &target.mysql {
         // The default database is known only from the target's URL, so compare table names alone.
-        let named = |t: &str| (String::new(), split_or("", t).1);
-        follows_listed(&target.name, &mysql.erase, named)?;
+        let table_key = |t: &str| (String::new(), split_or("", t).1);
+        check_joined_tables(&target.name, &mysql.erase, table_key)?;
     }
     let spec = &observed.workflow.spec;
     let reference = target
@@ -258,14 +258,14 @@ fn resolve_target(
         Some(reference) => {
             let field = format!("target {}", target.name);
             let store = observed.stores.get(&reference.name);
-            let store = store.ok_or_else(|| not_found(&reference.name, &field))?;
-            in_one_cluster(store, &field)?;
+            let store = store.ok_or_else(|| store_not_found(&reference.name, &field))?;
+            check_single_cluster(store, &field)?;
             let database = match observed.workflow.is_twin() {
                 // A shadow workflow must never use the application's database.
                 true => observed.workflow.name_any(),
                 false => store.spec.database.name.clone(),
             };
-            let Some(mut database) = database_of(store, database) else {
+            let Some(mut database) = store_database(store, database) else {
                 return Ok(None);
             };
             let status = store.status.iter();
@@ -293,7 +293,7 @@ fn resolve_target(
             ),
         });
     }
-    let all = regions.join(", ");
+    let target_regions = regions.join(", ");
     regions.retain(|r| pools.contains(r.as_str()));
     regions.sort();
     regions.dedup();
@@ -301,7 +301,7 @@ fn resolve_target(
         return Err(Problem {
             reason: reasons::NO_POOL,
             message: format!(
-                "target {} is located in {all}, where spec.workers.pools has no worker pool. Workers only access targets in their own \
+                "target {} is located in {target_regions}, where spec.workers.pools has no worker pool. Workers only access targets in their own \
                  region: add a pool for the region of the target",
                 target.name
             ),
@@ -321,17 +321,17 @@ fn resolve_target(
 /// subject's rows in it. `table_key` maps a table name to the schema and name to compare.
 ///
 /// All other rule checks need the database and are made by the workers' coverage scans.
-fn follows_listed(
+fn check_joined_tables(
     target: &str,
     erase: &[TableErasure],
-    named: fn(&str) -> (String, String),
+    table_key: fn(&str) -> (String, String),
 ) -> Result<(), Problem> {
-    let listed: BTreeSet<(String, String)> = erase.iter().map(|e| named(&e.table)).collect();
+    let listed: BTreeSet<(String, String)> = erase.iter().map(|e| table_key(&e.table)).collect();
     let mut followed = erase.iter().flat_map(|e| {
         let tables = e.joined_tables();
         tables.map(|to| (e.table.as_str(), to.as_str()))
     });
-    match followed.find(|(_, to)| !listed.contains(&named(to))) {
+    match followed.find(|(_, to)| !listed.contains(&table_key(to))) {
         None => Ok(()),
         Some((table, to)) => Err(Problem {
             reason: reasons::INVALID,
@@ -346,7 +346,7 @@ fn follows_listed(
 /// Returns the connection settings for a store's database, with every instance as a candidate host.
 /// Returns `None` while the store has no instances.
 #[must_use]
-pub fn database_of(store: &PrivacyDataStore, name: String) -> Option<Database> {
+pub fn store_database(store: &PrivacyDataStore, name: String) -> Option<Database> {
     let namespace = store.namespace().unwrap_or_default();
     let mut instances: Vec<_> = store.status.iter().flat_map(|s| &s.instances).collect();
     // An entry without a region belongs to an instance that no longer exists.
@@ -369,7 +369,7 @@ pub fn database_of(store: &PrivacyDataStore, name: String) -> Option<Database> {
     })
 }
 
-fn tables(postgres: &PostgreSqlTarget) -> impl Iterator<Item = TableAccess> {
+fn table_access(postgres: &PostgreSqlTarget) -> impl Iterator<Item = TableAccess> {
     postgres.erase.iter().map(|e| TableAccess {
         table: e.table.clone(),
         delete: e.clear_columns.is_empty(),
@@ -380,16 +380,16 @@ fn tables(postgres: &PostgreSqlTarget) -> impl Iterator<Item = TableAccess> {
 
 /// Merges the entries for each table, which several rules or targets may name, and sorts them by
 /// table.
-fn merged(all: Vec<TableAccess>) -> Vec<TableAccess> {
+fn merge_table_access(entries: Vec<TableAccess>) -> Vec<TableAccess> {
     let mut by_name: BTreeMap<String, TableAccess> = BTreeMap::new();
-    for one in all {
-        let table = by_name.entry(one.table.clone()).or_insert(TableAccess {
-            table: one.table,
+    for entry in entries {
+        let table = by_name.entry(entry.table.clone()).or_insert(TableAccess {
+            table: entry.table,
             ..TableAccess::default()
         });
-        table.delete |= one.delete;
-        table.referenced |= one.referenced;
-        table.clear_columns.extend(one.clear_columns);
+        table.delete |= entry.delete;
+        table.referenced |= entry.referenced;
+        table.clear_columns.extend(entry.clear_columns);
         table.clear_columns.sort();
         table.clear_columns.dedup();
     }

@@ -18,81 +18,81 @@ use kube::runtime::reflector::{self, ObjectRef, Store};
 use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Client, ResourceExt};
 
-use super::backlog::Poke;
+use super::backlog::WorkflowRef;
 use super::build::WORKER;
 use super::child_kinds::ChildKind;
 use domicile_api::labels;
 use domicile_api::names::rights as names;
 
-type Meta = PartialObjectMeta<DynamicObject>;
+type ObjectMetadata = PartialObjectMeta<DynamicObject>;
 
 /// Returns a stream of the workflows whose child objects were created, edited or deleted.
 /// Deployments are excluded, because `workflow::run` watches them through `Controller::owns`.
-pub fn touched(
+pub fn child_changes(
     client: &Client,
     config: &watcher::Config,
-) -> impl Stream<Item = Poke> + Send + use<> {
+) -> impl Stream<Item = WorkflowRef> + Send + use<> {
     let children = ChildKind::ALL.into_iter();
     let resources = children
         .filter(|kind| *kind != ChildKind::Deployment)
         .map(ChildKind::resource)
         .chain([ApiResource::erase::<ClusterRoleBinding>(&())]);
-    let watches = resources.map(|resource| follow(client, &resource, config.clone()));
+    let watches = resources.map(|resource| watch_resource(client, &resource, config.clone()));
     stream::select_all(watches.collect::<Vec<_>>())
 }
 
-fn follow(
+fn watch_resource(
     client: &Client,
     resource: &ApiResource,
     config: watcher::Config,
-) -> BoxStream<'static, Poke> {
-    let api: Api<Meta> = Api::all_with(client.clone(), resource);
-    let mut edits = Edits::default();
+) -> BoxStream<'static, WorkflowRef> {
+    let api: Api<ObjectMetadata> = Api::all_with(client.clone(), resource);
+    let mut tracker = ChangeTracker::default();
     watcher(api, config)
         .default_backoff()
-        .filter_map(move |event| std::future::ready(event.ok().and_then(|e| edits.concerned(e))))
+        .filter_map(move |event| std::future::ready(event.ok().and_then(|e| tracker.affected_workflow(e))))
         .boxed()
 }
 
 /// Returns a cache of the worker Deployments and the future that must be polled to keep it current.
 /// Pod templates are dropped, because scaling does not need them.
-pub fn worker_pools(client: &Client) -> (Store<Deployment>, impl Future<Output = ()> + use<>) {
+pub fn worker_deployment_reflector(client: &Client) -> (Store<Deployment>, impl Future<Output = ()> + use<>) {
     let (store, writer) = reflector::store();
-    let workers = format!("{},{}={WORKER}", labels::WORKFLOW, labels::COMPONENT);
-    let config = watcher::Config::default().labels(&workers).timeout(60);
-    let all = Api::<Deployment>::all(client.clone());
-    let slim = watcher(all, config).default_backoff().modify(|deployment| {
+    let selector = format!("{},{}={WORKER}", labels::WORKFLOW, labels::COMPONENT);
+    let config = watcher::Config::default().labels(&selector).timeout(60);
+    let api = Api::<Deployment>::all(client.clone());
+    let events = watcher(api, config).default_backoff().modify(|deployment| {
         deployment.spec.template = PodTemplateSpec::default();
     });
-    let followed = slim.reflect(writer).for_each(|_| std::future::ready(()));
-    (store, followed)
+    let task = events.reflect(writer).for_each(|_| std::future::ready(()));
+    (store, task)
 }
 
 /// Detects changes to objects of one kind, ignoring status updates.
 #[derive(Default)]
-struct Edits {
-    seen: HashMap<Option<String>, u64>,
+struct ChangeTracker {
+    fingerprints: HashMap<Option<String>, u64>,
     /// The UIDs returned so far by the current relist. All other objects were deleted.
     listed: HashSet<Option<String>>,
 }
 
-impl Edits {
+impl ChangeTracker {
     /// Returns the workflow to reconcile for a watch event, if any.
-    fn concerned(&mut self, event: Event<Meta>) -> Option<Poke> {
+    fn affected_workflow(&mut self, event: Event<ObjectMetadata>) -> Option<WorkflowRef> {
         if let Event::InitApply(object) = &event {
             self.listed.insert(object.uid());
         }
         match event {
             Event::Apply(object) | Event::InitApply(object) => {
-                let edition = edition(&object);
-                let before = self.seen.insert(object.uid(), edition);
-                (before != Some(edition))
-                    .then(|| workflow(&object))
+                let current = fingerprint(&object);
+                let before = self.fingerprints.insert(object.uid(), current);
+                (before != Some(current))
+                    .then(|| owning_workflow(&object))
                     .flatten()
             }
             Event::Delete(object) => {
-                self.seen.remove(&object.uid());
-                workflow(&object)
+                self.fingerprints.remove(&object.uid());
+                owning_workflow(&object)
             }
             Event::Init => {
                 self.listed.clear();
@@ -100,7 +100,7 @@ impl Edits {
             }
             // The next resync notices objects that were deleted while the watch was down.
             Event::InitDone => {
-                self.seen.retain(|uid, _| self.listed.contains(uid));
+                self.fingerprints.retain(|uid, _| self.listed.contains(uid));
                 None
             }
         }
@@ -108,7 +108,7 @@ impl Edits {
 }
 
 /// Returns a hash that changes with every write other than a status update.
-fn edition(object: &Meta) -> u64 {
+fn fingerprint(object: &ObjectMetadata) -> u64 {
     let mut hasher = DefaultHasher::new();
     let writes = object.metadata.managed_fields.iter().flatten();
     for write in writes.filter(|w| w.subresource.as_deref() != Some("status")) {
@@ -122,15 +122,15 @@ fn edition(object: &Meta) -> u64 {
 }
 
 /// Returns the workflow that an object's label names.
-fn workflow(object: &Meta) -> Option<Poke> {
+fn owning_workflow(object: &ObjectMetadata) -> Option<WorkflowRef> {
     let name = object.labels().get(labels::WORKFLOW)?;
     let namespace = match object.namespace() {
         Some(namespace) => namespace,
         // A cluster-scoped binding has the workflow's namespace in its name.
         None => {
-            let own = object.name_any();
-            let namespace = own.split(':').nth(1)?.to_owned();
-            (names::gateway_binding(&namespace, name) == own).then_some(namespace)?
+            let object_name = object.name_any();
+            let namespace = object_name.split(':').nth(1)?.to_owned();
+            (names::gateway_binding(&namespace, name) == object_name).then_some(namespace)?
         }
     };
     Some(ObjectRef::new(name).within(&namespace))

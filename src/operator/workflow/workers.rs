@@ -1,193 +1,193 @@
-//! Derives the worker-related parts of a workflow's status: the pools, and the `Scaled` and
+//! Derives the worker-related parts of a workflow's status: the pools, and the `ScaleOutcome` and
 //! `DeadlinesFeasible` conditions.
 //!
 //! This module does no I/O. Counters that change with every read go in status fields and not in
 //! messages, so that an unchanged state yields identical messages.
 
-use super::observe::Observed;
-use super::scaling::known_workflows::{PoolStanding, WorkflowStanding};
-use super::scaling::reasons::moment;
-use super::scaling::scale::Scaled;
+use super::observe::ObservedState;
+use super::scaling::known_workflows::{PoolScalingState, WorkflowScalingState};
+use super::scaling::reasons::format_time;
+use super::scaling::scale::ScaleOutcome;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::labels;
 use domicile_api::rights_workflow::{PoolStatus, Scaling};
 use domicile_rules::scaling::{Outlook, Reason};
 
-fn standing(observed: &Observed) -> Option<&WorkflowStanding> {
-    observed.workers.as_ref().map(|known| &known.standing)
+fn scaling_state(observed: &ObservedState) -> Option<&WorkflowScalingState> {
+    observed.scaling.as_ref().map(|report| &report.state)
 }
 
 /// Returns the number of requests projected to miss their deadline, excluding those already
 /// overdue.
 #[must_use]
-pub fn late(observed: &Observed) -> i64 {
-    let outlook = standing(observed).and_then(|s| s.outlook.as_ref());
-    outlook.map_or(0, |o| i64::try_from(o.late.steps).unwrap_or(i64::MAX))
+pub fn projected_late(observed: &ObservedState) -> i64 {
+    let forecast = scaling_state(observed).and_then(|s| s.forecast.as_ref());
+    forecast.map_or(0, |o| i64::try_from(o.late.steps).unwrap_or(i64::MAX))
 }
 
 /// Returns the status of each pool. `ready` returns the number of ready workers in a region.
 #[must_use]
-pub fn pools(observed: &Observed, ready: impl Fn(&str) -> i32) -> Vec<PoolStatus> {
-    let said = observed.workflow.status.iter().flat_map(|s| &s.pools);
-    let said: Vec<&PoolStatus> = said.collect();
+pub fn pool_statuses(observed: &ObservedState, ready: impl Fn(&str) -> i32) -> Vec<PoolStatus> {
+    let reported = observed.workflow.status.iter().flat_map(|s| &s.pools);
+    let reported: Vec<&PoolStatus> = reported.collect();
     let spec = &observed.workflow.spec.workers;
-    let number = |n: u32| i32::try_from(n).ok();
-    let of_pool = |region: &String| {
-        let known = standing(observed).into_iter().flat_map(|s| &s.pools);
-        let wish = known.map(|p| &p.wish).find(|wish| wish.region == *region);
+    let to_i32 = |n: u32| i32::try_from(n).ok();
+    let pool_status = |region: &String| {
+        let scaling = scaling_state(observed).into_iter().flat_map(|s| &s.pools);
+        let desired = scaling.map(|p| &p.desired).find(|desired| desired.region == *region);
         // Without a current decision, keep the previous values, because an external scaler may use
         // them.
-        let before = said.iter().find(|p| p.region == *region);
-        let reasons = observed.workers.as_ref().map(|known| &known.reasons);
+        let previous = reported.iter().find(|p| p.region == *region);
+        let reasons = observed.scaling.as_ref().map(|scaling| &scaling.reasons);
         PoolStatus {
             region: region.clone(),
-            desired: wish.map_or(before.and_then(|p| p.desired), |w| number(w.workers)),
-            needed: wish.and_then(|w| w.needed).and_then(number),
+            desired: desired.map_or(previous.and_then(|p| p.desired), |w| to_i32(w.workers)),
+            needed: desired.and_then(|w| w.needed).and_then(to_i32),
             ready: Some(ready(region)),
             reason: match reasons {
                 Some(reasons) => reasons.get(region).cloned(),
-                None => before.and_then(|p| p.reason.clone()),
+                None => previous.and_then(|p| p.reason.clone()),
             },
         }
     };
-    let mut all: Vec<PoolStatus> = spec.pools.iter().map(|p| of_pool(&p.region)).collect();
-    all.sort_by(|a, b| a.region.cmp(&b.region));
-    all
+    let mut statuses: Vec<PoolStatus> = spec.pools.iter().map(|p| pool_status(&p.region)).collect();
+    statuses.sort_by(|a, b| a.region.cmp(&b.region));
+    statuses
 }
 
-/// Returns the `Scaled` condition.
+/// Returns the `ScaleOutcome` condition.
 #[must_use]
-pub fn scaled(observed: &Observed) -> ConditionDraft {
+pub fn scaled_condition(observed: &ObservedState) -> ConditionDraft {
     let kind = conditions::SCALED;
-    let Some(standing) = standing(observed) else {
-        let words = "the operator has not calculated the number of workers yet";
-        return ConditionDraft::unknown(kind, reasons::UNKNOWN, words);
+    let Some(state) = scaling_state(observed) else {
+        let message = "the operator has not calculated the number of workers yet";
+        return ConditionDraft::unknown(kind, reasons::UNKNOWN, message);
     };
     if observed.workflow.spec.workers.scaling == Scaling::Recommend {
-        let words = "spec.workers.scaling is Recommend, so the operator reports the required number of workers in status.pools and \
+        let message = "spec.workers.scaling is Recommend, so the operator reports the required number of workers in status.pools and \
             leaves scaling to an external autoscaler or administrator";
-        return ConditionDraft::new(kind, true, reasons::RECOMMENDED, words);
+        return ConditionDraft::new(kind, true, reasons::RECOMMENDED, message);
     }
-    let refused = standing.pools.iter().filter_map(|pool| match &pool.scaled {
-        Scaled::Refused(why) => Some(format!("{}: {why}", pool.wish.region)),
+    let failures = state.pools.iter().filter_map(|pool| match &pool.outcome {
+        ScaleOutcome::Failed(cause) => Some(format!("{}: {cause}", pool.desired.region)),
         _ => None,
     });
-    let refused: Vec<String> = refused.collect();
-    if !refused.is_empty() {
-        let words = format!("failed to scale workers in {}", refused.join("; "));
-        return ConditionDraft::new(kind, false, reasons::APPLY_FAILED, words);
+    let failures: Vec<String> = failures.collect();
+    if !failures.is_empty() {
+        let message = format!("failed to scale workers in {}", failures.join("; "));
+        return ConditionDraft::new(kind, false, reasons::APPLY_FAILED, message);
     }
-    let foreign: Vec<String> = standing.pools.iter().filter_map(set_elsewhere).collect();
-    if !foreign.is_empty() {
-        let words = format!(
+    let externally_scaled: Vec<String> = state.pools.iter().filter_map(external_scaling_message).collect();
+    if !externally_scaled.is_empty() {
+        let message = format!(
             "{}. The operator reports the required number of workers in status.pools but does not apply it. If this is intended, set \
              spec.workers.scaling to Recommend. To let the operator scale the workers again, stop the external scaling and annotate \
              the workflow with {}: REGION",
-            foreign.join("; "),
+            externally_scaled.join("; "),
             labels::TAKE_REPLICAS,
         );
-        return ConditionDraft::new(kind, false, reasons::SET_ELSEWHERE, words);
+        return ConditionDraft::new(kind, false, reasons::SET_ELSEWHERE, message);
     }
-    let short = |p: &&PoolStanding| matches!(p.wish.reason, Reason::Connections(_));
-    let short: Vec<&str> = standing
+    let connection_limited = |p: &&PoolScalingState| matches!(p.desired.reason, Reason::Connections(_));
+    let connection_limited: Vec<&str> = state
         .pools
         .iter()
-        .filter(short)
-        .map(|p| p.wish.region.as_str())
+        .filter(connection_limited)
+        .map(|p| p.desired.region.as_str())
         .collect();
-    if !short.is_empty() {
-        let words = format!(
+    if !connection_limited.is_empty() {
+        let message = format!(
             "store {} does not have enough free connections for the workers needed in {}: raise max_connections in the store's \
              spec.postgres.parameters, or reduce the number of application connections",
             observed.workflow.spec.ledger_ref.name,
-            short.join(", "),
+            connection_limited.join(", "),
         );
-        return ConditionDraft::new(kind, false, reasons::NO_CONNECTIONS, words);
+        return ConditionDraft::new(kind, false, reasons::NO_CONNECTIONS, message);
     }
-    if standing.doubt.is_some() {
-        let words = "the required number of workers is unknown, so every pool keeps its current size; see the BacklogKnown condition";
-        return ConditionDraft::unknown(kind, reasons::UNKNOWN, words);
+    if state.backlog_error.is_some() {
+        let message = "the required number of workers is unknown, so every pool keeps its current size; see the BacklogKnown condition";
+        return ConditionDraft::unknown(kind, reasons::UNKNOWN, message);
     }
-    let words = "every worker pool is scaled to meet the request deadlines, within its min and max";
-    ConditionDraft::new(kind, true, reasons::AS_SPECIFIED, words)
+    let message = "every worker pool is scaled to meet the request deadlines, within its min and max";
+    ConditionDraft::new(kind, true, reasons::AS_SPECIFIED, message)
 }
 
-fn set_elsewhere(pool: &PoolStanding) -> Option<String> {
-    let Scaled::SetBy(owner) = &pool.scaled else {
+fn external_scaling_message(pool: &PoolScalingState) -> Option<String> {
+    let ScaleOutcome::ManagedBy(manager) = &pool.outcome else {
         return None;
     };
-    let who = match owner.as_str() {
+    let actor = match manager.as_str() {
         "kube-controller-manager" => "an autoscaler controls",
         _ => "another client has set",
     };
-    let region = &pool.wish.region;
+    let region = &pool.desired.region;
     Some(format!(
-        "{who} the number of workers in {region} (field manager {owner})"
+        "{actor} the number of workers in {region} (field manager {manager})"
     ))
 }
 
 /// Returns whether the operator now manages the worker count in all of the comma-separated
 /// `regions`, so that the takeover annotation can be removed.
 #[must_use]
-pub fn are_taken_over(observed: &Observed, regions: &str) -> bool {
-    let named = |pool: &&PoolStanding| regions.split(',').any(|r| r.trim() == pool.wish.region);
-    let mut pools = standing(observed).into_iter().flat_map(|s| &s.pools);
-    standing(observed).is_some() && pools.all(|p| !named(&p) || p.scaled == Scaled::AsDecided)
+pub fn is_takeover_complete(observed: &ObservedState, regions: &str) -> bool {
+    let is_requested = |pool: &&PoolScalingState| regions.split(',').any(|r| r.trim() == pool.desired.region);
+    let mut pools = scaling_state(observed).into_iter().flat_map(|s| &s.pools);
+    scaling_state(observed).is_some() && pools.all(|p| !is_requested(&p) || p.outcome == ScaleOutcome::Applied)
 }
 
 /// Returns the `DeadlinesFeasible` condition for a ledger that has been read. `overdue` is whether
 /// any open request is already past its deadline.
 #[must_use]
-pub fn feasible(observed: &Observed, overdue: bool) -> ConditionDraft {
-    const LATE: &str = "some open requests are past their legal deadline";
+pub fn deadlines_feasible_condition(observed: &ObservedState, overdue: bool) -> ConditionDraft {
+    const OVERDUE_MESSAGE: &str = "some open requests are past their legal deadline";
     let kind = conditions::DEADLINES_FEASIBLE;
-    let outlook = standing(observed).and_then(|s| s.outlook.as_ref());
-    match outlook.filter(|o| o.late.steps > 0) {
-        Some(outlook) => {
-            let (reason, words) = at_risk(outlook);
-            let before = if overdue {
-                format!("{LATE}, and others ")
+    let forecast = scaling_state(observed).and_then(|s| s.forecast.as_ref());
+    match forecast.filter(|o| o.late.steps > 0) {
+        Some(forecast) => {
+            let (reason, message) = explain_late_requests(forecast);
+            let prefix = if overdue {
+                format!("{OVERDUE_MESSAGE}, and others ")
             } else {
                 "some requests ".to_owned()
             };
-            ConditionDraft::new(kind, false, reason, format!("{before}{words}"))
+            ConditionDraft::new(kind, false, reason, format!("{prefix}{message}"))
         }
         None if overdue => {
-            let words = format!("{LATE}; see status.backlog.projectedLate for the count");
-            ConditionDraft::new(kind, false, reasons::OVERDUE, words)
+            let message = format!("{OVERDUE_MESSAGE}; see status.backlog.projectedLate for the count");
+            ConditionDraft::new(kind, false, reasons::OVERDUE, message)
         }
-        None if outlook.is_none() => {
-            let words = "no open request is past its legal deadline, but the operator cannot currently predict whether open requests will \
+        None if forecast.is_none() => {
+            let message = "no open request is past its legal deadline, but the operator cannot currently predict whether open requests will \
              complete in time; see the BacklogKnown condition";
-            ConditionDraft::unknown(kind, reasons::NOT_PROJECTED, words)
+            ConditionDraft::unknown(kind, reasons::NOT_PROJECTED, message)
         }
         None => {
-            let words = "all open requests can complete by their legal deadline within the limits of spec.workers.pools";
-            ConditionDraft::new(kind, true, reasons::AS_SPECIFIED, words)
+            let message = "all open requests can complete by their legal deadline within the limits of spec.workers.pools";
+            ConditionDraft::new(kind, true, reasons::AS_SPECIFIED, message)
         }
     }
 }
 
 /// Returns the reason and message that explain why requests will be late, and the remedy.
-fn at_risk(outlook: &Outlook) -> (&'static str, String) {
-    let target = outlook.target.as_deref().unwrap_or("(unknown)");
-    let begin = format!(
+fn explain_late_requests(forecast: &Outlook) -> (&'static str, String) {
+    let target = forecast.target.as_deref().unwrap_or("(unknown)");
+    let prefix = format!(
         "will miss their legal deadline at target {target} (see status.backlog.projectedLate for the count)"
     );
-    if outlook.held_up {
-        let words = format!(
-            "{begin} because the target is failing. More workers would not help; see the TargetsReady condition for the cause"
+    if forecast.held_up {
+        let message = format!(
+            "{prefix} because the target is failing. More workers would not help; see the TargetsReady condition for the cause"
         );
-        return (reasons::TARGET_FAILS, words);
+        return (reasons::TARGET_FAILS, message);
     }
-    let remedy = match outlook.late.more_until {
-        Some(until) => format!(
+    let remedy = match forecast.late.more_until {
+        Some(deadline) => format!(
             "raise max in spec.workers.pools before {}. After that time, additional workers can no longer meet the earliest deadline",
-            moment(until)
+            format_time(deadline)
         ),
         None => "it is too late to add workers, so extend the deadlines where the applicable law permits it (POST /v1/requests/ID/extend)"
             .to_owned(),
     };
-    let words = format!("{begin} even with the maximum number of workers: {remedy}");
-    (reasons::TOO_FEW_WORKERS, words)
+    let message = format!("{prefix} even with the maximum number of workers: {remedy}");
+    (reasons::TOO_FEW_WORKERS, message)
 }

@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use super::backlog::Backlogs;
-use super::scaling::known_workflows::Standings;
+use super::backlog::BacklogCache;
+use super::scaling::known_workflows::ScalingCache;
 use crate::common::context::Context;
 
 /// The state shared by all workflow reconciliations and background tasks.
-pub struct Workflows {
+pub struct WorkflowControllerState {
     /// The context shared with the other controllers.
     pub ctx: Arc<Context>,
     /// The last known state of each ledger.
-    pub backlogs: Backlogs,
+    pub backlogs: BacklogCache,
     /// The latest scaling decisions, which are also exported as metrics.
-    pub standings: Arc<Standings>,
+    pub scaling: Arc<ScalingCache>,
 }

@@ -7,7 +7,7 @@
 use std::sync::{Arc, LazyLock};
 
 use domicile::api::{PrivacyDataStore, Region, ResidencyPolicy};
-use domicile::operator::geography::plan::{ClusterSeen, Write, plan};
+use domicile::operator::geography::plan::{ClusterSnapshot, TopologyWrite, plan};
 use domicile::rules::residency::{NodeFacts, locate};
 use jiff::Timestamp;
 use proptest::prelude::*;
@@ -68,8 +68,8 @@ fn node(name: &str, region: &str, zone: &str, id: &str) -> NodeFacts {
 
 /// Returns a cluster with the nodes w1 and w2 in two zones of us-west-2, c1 in another region, and
 /// a store on w1 and w2.
-fn world(region: &Value, policy: &Value) -> ClusterSeen {
-    ClusterSeen {
+fn world(region: &Value, policy: &Value) -> ClusterSnapshot {
+    ClusterSnapshot {
         regions: vec![typed::<Region>(region)],
         policies: vec![typed::<ResidencyPolicy>(policy)],
         nodes: vec![
@@ -78,19 +78,19 @@ fn world(region: &Value, policy: &Value) -> ClusterSeen {
             node("c1", "eu", "eu-a", "aws:///eu-a/i-3"),
         ],
         stores: vec![store("consumers", &["w1", "w2"])],
-        ..ClusterSeen::default()
+        ..ClusterSnapshot::default()
     }
 }
 
 /// Returns the object with the status that the operator would write.
-fn published(object: &Value, seen: &ClusterSeen) -> Value {
+fn published(object: &Value, seen: &ClusterSnapshot) -> Value {
     let mut object = object.clone();
     for write in plan(seen, Timestamp::UNIX_EPOCH) {
         let status = match write {
-            Write::Region(name, status) if object["metadata"]["name"] == name.as_str() => {
+            TopologyWrite::RegionStatus(name, status) if object["metadata"]["name"] == name.as_str() => {
                 serde_json::to_value(status)
             }
-            Write::Policy(name, status) if object["metadata"]["name"] == name.as_str() => {
+            TopologyWrite::PolicyStatus(name, status) if object["metadata"]["name"] == name.as_str() => {
                 serde_json::to_value(status)
             }
             _ => continue,
@@ -287,7 +287,7 @@ proptest! {
         let nodes: Vec<NodeFacts> = places.iter().zip(&names)
             .map(|((region, zone, id), name)| node(name, region, zone, id)).collect();
         let on: Vec<&str> = names.iter().map(String::as_str).collect();
-        let seen = ClusterSeen { nodes, stores: vec![store("s", &on)], ..world(&region(&before), &records()) };
+        let seen = ClusterSnapshot { nodes, stores: vec![store("s", &on)], ..world(&region(&before), &records()) };
         let old = published(&region(&before), &seen);
         let mut new = old.clone();
         new["spec"]["nodes"] = after.clone();

@@ -8,7 +8,7 @@ use domicile::api::residency_policy::ResidencyPolicyStatus;
 use domicile::api::{
     BackupLocation, FailoverDrill, PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow,
 };
-use domicile::operator::store::observe::{Observed, StorageClassSeen};
+use domicile::operator::store::observe::{ObservedState, ObservedStorageClass};
 use domicile::operator::store::validate;
 use domicile::rules::residency::binding::{self, Bound, POD_KINDS};
 use domicile::rules::residency::{NodeFacts, Permissions};
@@ -99,39 +99,39 @@ pub fn refusal(
     regions: &[Region],
     namespace_labels: BTreeMap<String, String>,
 ) -> Option<String> {
-    let observed = Observed {
+    let observed = ObservedState {
         store: Arc::new(store.clone()),
         namespace_labels,
-        not_here: None,
-        shared: None,
+        cluster_mismatch: None,
+        shared_secret: None,
         witness: None,
-        namespace_ending: false,
+        namespace_terminating: false,
         policy: policy.cloned().map(Arc::new),
         // The samples' namespace has the samples' policy as its ceiling.
-        ceiling: ceiling.or(policy).cloned().map(Arc::new),
-        storage_class: StorageClassSeen::NotNeeded,
-        growable: BTreeMap::new(),
+        namespace_policy: ceiling.or(policy).cloned().map(Arc::new),
+        storage_class: ObservedStorageClass::NotNeeded,
+        expandable_classes: BTreeMap::new(),
         regions: regions.iter().cloned().map(Arc::new).collect(),
         nodes: Vec::new(),
         pods: Vec::new(),
-        claims: Vec::new(),
+        pvcs: Vec::new(),
         children: BTreeMap::new(),
-        authorities: None,
+        cas: None,
         certificates: BTreeMap::new(),
-        app_secret: None,
-        other_ways: BTreeMap::new(),
-        emptied: std::collections::BTreeSet::new(),
-        makes_spare: false,
+        app_secret_hash: None,
+        variant_secret_hashes: BTreeMap::new(),
+        cordoned_nodes: std::collections::BTreeSet::new(),
+        adding_temporary_standby: false,
         unusable_password: None,
         roles: Default::default(),
-        secrets: BTreeMap::new(),
-        announced_failover: None,
-        forbearance: Default::default(),
-        held_back: false,
-        keeps: vec![],
+        secret_uids: BTreeMap::new(),
+        reported_failover_term: None,
+        enforcement_limits: Default::default(),
+        stop_deferred: false,
+        blocking_workflows: vec![],
         volumes: BTreeMap::new(),
         refused_image: None,
-        inherited: vec![],
+        predecessor_objects: vec![],
     };
     let problems = match validate::validate(&observed) {
         Ok(lawful) => lawful.problems,

@@ -14,7 +14,7 @@ use domicile::ledger::model::Filing;
 use domicile::ledger::record::note_restore;
 use domicile::operator::common::context::{Context, Metrics};
 use domicile::operator::common::settings::Settings;
-use domicile::operator::workflow::record::sign;
+use domicile::operator::workflow::record::sign_head;
 use domicile::rules::record::check::{Check, CheckedRecord};
 use domicile::rules::record::file::{Begin, End, Entry, line};
 use domicile::rules::residency::attestation::chain::{Broken, KnownElsewhere};
@@ -120,7 +120,7 @@ impl Operator {
                 nodes: reflector::store().0,
                 settings: Settings::default(),
                 metrics: Metrics::default(),
-                passes: tokio::sync::Semaphore::new(1),
+                reconcile_permits: tokio::sync::Semaphore::new(1),
                 identity: "one".into(),
                 namespace: "system".into(),
             },
@@ -132,7 +132,7 @@ impl Operator {
     /// Signs the ledger's new audit entries.
     pub async fn sign(&self, bed: &Bed) {
         let session = bed.reach("w", Role::Observer).await.unwrap();
-        let signed = sign(&self.ctx, &self.workflow, &session, Timestamp::now());
+        let signed = sign_head(&self.ctx, &self.workflow, &session, Timestamp::now());
         signed.await.unwrap();
     }
 

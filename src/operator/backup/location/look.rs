@@ -16,43 +16,43 @@ use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::workflow_file::ObjectStore;
 use kube::ResourceExt;
 
-use crate::backup::credentials::{self, Credentials};
+use crate::backup::credentials::{self, ResolvedCredentials};
 use crate::common::context::Context;
 use crate::common::policy_use::Problem;
 
 /// Timeout for all requests of one probe together.
-const PATIENCE: Duration = Duration::from_secs(60);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Name prefix of the write test object. The location's UID follows it, because several locations
 /// may share a bucket.
-const CHECK: &str = ".domicile-check-";
+const TEST_OBJECT_PREFIX: &str = ".domicile-check-";
 
 /// The inputs for probing the bucket of one `BackupLocation`.
-pub struct Question {
-    place: BackupFolder,
+pub struct ProbeRequest {
+    folder: BackupFolder,
     uid: String,
     generations: String,
-    credentials: Result<Credentials, Problem>,
+    credentials: Result<ResolvedCredentials, Problem>,
 }
 
 /// The result of probing a bucket.
 #[derive(Debug)]
-pub enum BucketLook {
+pub enum ProbeResult {
     /// A configuration problem prevented the probe.
-    NotAsked(Problem),
+    Skipped(Problem),
     /// The object store did not respond, or rejected the request.
     Failed(Failure),
     /// The bucket reported its configuration. Also holds the write test's error, if the test
     /// failed.
-    Answered(Told, Option<Failure>),
+    Completed(Told, Option<Failure>),
 }
 
-impl Question {
+impl ProbeRequest {
     /// Returns a string that changes when the location, its Region or its Secrets change. A cached
     /// result is valid only for the same fingerprint.
     #[must_use]
-    pub fn basis(&self) -> String {
+    pub fn fingerprint(&self) -> String {
         let credentials = match &self.credentials {
-            Ok(found) => found.versions.join(" "),
+            Ok(loaded) => loaded.versions.join(" "),
             Err(problem) => problem.message.clone(),
         };
         format!("{} {credentials}", self.generations)
@@ -62,13 +62,13 @@ impl Question {
 /// Returns a directory in the location's bucket. `dir` is relative to the location's prefix and
 /// ends with a slash.
 #[must_use]
-pub fn place(location: &BackupLocation, folder: &str) -> Option<BackupFolder> {
-    Some(place_in(location.spec.s3.as_ref()?, folder))
+pub fn location_folder(location: &BackupLocation, dir: &str) -> Option<BackupFolder> {
+    Some(s3_folder(location.spec.s3.as_ref()?, dir))
 }
 
 /// Returns a directory in an S3 bucket. `dir` is relative to `s3.prefix` and ends with a slash.
 #[must_use]
-pub fn place_in(s3: &S3Location, folder: &str) -> BackupFolder {
+pub fn s3_folder(s3: &S3Location, dir: &str) -> BackupFolder {
     let prefix = s3.prefix.as_ref().map(|prefix| format!("{prefix}/"));
     BackupFolder {
         bucket: ObjectStore {
@@ -79,7 +79,7 @@ pub fn place_in(s3: &S3Location, folder: &str) -> BackupFolder {
             objects: Vec::new(),
             listed: Vec::new(),
         },
-        folder: prefix.unwrap_or_default() + folder,
+        folder: prefix.unwrap_or_default() + dir,
         store_uid: String::new(),
         tail_seconds: 0,
         gone_after_days: None,
@@ -89,11 +89,11 @@ pub fn place_in(s3: &S3Location, folder: &str) -> BackupFolder {
 
 /// Validates the endpoint and reads the credentials. Fails if `spec.s3` is unset or the Kubernetes
 /// API fails.
-pub async fn question(
+pub async fn prepare_probe(
     ctx: &Context,
     location: &BackupLocation,
     region: Option<&Region>,
-) -> anyhow::Result<Question> {
+) -> anyhow::Result<ProbeRequest> {
     let invalid = || Problem {
         reason: reasons::INVALID,
         message: "spec.s3 is required; set it to the bucket that stores the backups".to_owned(),
@@ -101,20 +101,20 @@ pub async fn question(
     let namespace = location.namespace().unwrap_or_default();
     let credentials = match &location.spec.s3 {
         None => Err(invalid()),
-        Some(s3) => match may_ask(location, region) {
+        Some(s3) => match check_endpoint_allowed(location, region) {
             Err(problem) => Err(problem),
-            Ok(()) => credentials::read(&ctx.client, &namespace, s3).await?,
+            Ok(()) => credentials::read_credentials(&ctx.client, &namespace, s3).await?,
         },
     };
-    let place = place(location, "").ok_or_else(|| anyhow::anyhow!("{}", invalid().message))?;
-    let of = |meta: &kube::api::ObjectMeta| {
+    let folder = location_folder(location, "").ok_or_else(|| anyhow::anyhow!("{}", invalid().message))?;
+    let uid_and_generation = |meta: &kube::api::ObjectMeta| {
         let uid = meta.uid.clone().unwrap_or_default();
         format!("{uid}/{}", meta.generation.unwrap_or_default())
     };
     let generations = [Some(&location.metadata), region.map(|r| &r.metadata)];
-    let generations = generations.into_iter().flatten().map(of);
-    Ok(Question {
-        place,
+    let generations = generations.into_iter().flatten().map(uid_and_generation);
+    Ok(ProbeRequest {
+        folder,
         uid: location.uid().unwrap_or_default(),
         generations: generations.collect::<Vec<_>>().join(" "),
         credentials,
@@ -122,7 +122,7 @@ pub async fn question(
 }
 
 /// Checks that the location's Region exists and vouches for the endpoint.
-fn may_ask(location: &BackupLocation, region: Option<&Region>) -> Result<(), Problem> {
+fn check_endpoint_allowed(location: &BackupLocation, region: Option<&Region>) -> Result<(), Problem> {
     let name = &location.spec.region;
     let Some(region) = region else {
         return Err(Problem {
@@ -135,68 +135,68 @@ fn may_ask(location: &BackupLocation, region: Option<&Region>) -> Result<(), Pro
         .s3
         .as_ref()
         .and_then(|s3| s3.endpoint.as_deref());
-    whereabouts::vouched(endpoint, name, region.spec.buckets.as_ref()).map_err(|doubt| Problem {
+    whereabouts::vouched(endpoint, name, region.spec.buckets.as_ref()).map_err(|error| Problem {
         reason: reasons::WHEREABOUTS_UNKNOWN,
-        message: doubt.words().to_owned(),
+        message: error.words().to_owned(),
     })
 }
 
 /// Probes the bucket. A bucket with Object Lock gets the write test only if `changed` is set,
 /// because the test leaves an object version behind.
-pub async fn look(question: &Question, changed: bool) -> BucketLook {
-    let credentials = match &question.credentials {
+pub async fn probe_bucket(request: &ProbeRequest, changed: bool) -> ProbeResult {
+    let credentials = match &request.credentials {
         Ok(credentials) => credentials,
-        Err(problem) => return BucketLook::NotAsked(problem.clone()),
+        Err(problem) => return ProbeResult::Skipped(problem.clone()),
     };
-    let asked = async {
-        let bucket = Bucket::open(&question.place, &credentials.access)?;
-        let told = whereabouts::ask(bucket.store(), &question.place.folder).await?;
+    let probe = async {
+        let bucket = Bucket::open(&request.folder, &credentials.access)?;
+        let bucket_info = whereabouts::ask(bucket.store(), &request.folder.folder).await?;
         // With Object Lock, every write test leaves a version that cannot be deleted.
-        let tried = changed || told.seen.lock_days.is_none();
-        let trouble = match tried {
-            true => try_out(&bucket, &question.uid).await.err(),
+        let run_write_test = changed || bucket_info.seen.lock_days.is_none();
+        let write_error = match run_write_test {
+            true => test_write_access(&bucket, &request.uid).await.err(),
             false => None,
         };
-        Ok((told, trouble))
+        Ok((bucket_info, write_error))
     };
-    match tokio::time::timeout(PATIENCE, asked).await {
-        Ok(Ok((told, trouble))) => BucketLook::Answered(told, trouble),
-        Ok(Err(failure)) => BucketLook::Failed(failure),
+    match tokio::time::timeout(PROBE_TIMEOUT, probe).await {
+        Ok(Ok((bucket_info, write_error))) => ProbeResult::Completed(bucket_info, write_error),
+        Ok(Err(failure)) => ProbeResult::Failed(failure),
         Err(_) => {
-            let words = format!(
+            let message = format!(
                 "timed out after {}s waiting for the object store to respond",
-                PATIENCE.as_secs()
+                PROBE_TIMEOUT.as_secs()
             );
-            BucketLook::Failed(Failure::new(Reason::Timeout, words))
+            ProbeResult::Failed(Failure::new(Reason::Timeout, message))
         }
     }
 }
 
 /// Checks with one cheap list request that the bucket still accepts the access key.
-pub async fn lets_in(question: &Question) -> bool {
-    let Ok(credentials) = &question.credentials else {
+pub async fn accepts_credentials(request: &ProbeRequest) -> bool {
+    let Ok(credentials) = &request.credentials else {
         return false;
     };
-    let asked = async {
-        let bucket = Bucket::open(&question.place, &credentials.access)?;
-        let name = format!("{CHECK}{}", question.uid);
+    let listing = async {
+        let bucket = Bucket::open(&request.folder, &credentials.access)?;
+        let name = format!("{TEST_OBJECT_PREFIX}{}", request.uid);
         bucket.list(&name, "").await
     };
-    let answer = tokio::time::timeout(PATIENCE, asked).await;
-    answer.is_ok_and(|answer| answer.is_ok())
+    let response = tokio::time::timeout(PROBE_TIMEOUT, listing).await;
+    response.is_ok_and(|response| response.is_ok())
 }
 
 /// Writes a test object, checks that it is listed, and deletes it.
-async fn try_out(bucket: &Bucket, uid: &str) -> Result<(), Failure> {
-    let name = format!("{CHECK}{uid}");
+async fn test_write_access(bucket: &Bucket, uid: &str) -> Result<(), Failure> {
+    let name = format!("{TEST_OBJECT_PREFIX}{uid}");
     let content =
         "Domicile writes this object periodically to check that it can store backups here.\n";
     bucket.put(&name, content).await?;
     let listed = bucket.list(&name, "").await?;
     if listed.iter().all(|object| object.name != name) {
-        let words = "the operator wrote a test object, but the next listing of the bucket did not include it; backups require an \
+        let message = "the operator wrote a test object, but the next listing of the bucket did not include it; backups require an \
             object store with consistent listings";
-        return Err(Failure::new(Reason::Protocol, words));
+        return Err(Failure::new(Reason::Protocol, message));
     }
     // Object Lock may delay the deletion. The location's status reports the lock.
     bucket.delete(&[name]).await?;

@@ -21,60 +21,60 @@ use kube::runtime::{Controller, watcher};
 use kube::{Api, Resource, ResourceExt};
 use serde_json::json;
 
-use super::Error;
-use crate::common::context::{Context, Triggers, backoff, bounded, logged, words};
-use crate::common::events::readiness_changed;
+use super::BackupReconcileError;
+use crate::common::context::{Context, ReconcileTrigger, backoff, call_api, with_reconcile_span, format_error};
+use crate::common::events::readiness_event;
 use crate::common::unreadable;
 use domicile_api::backup_location::BackupLocationStatus;
 use domicile_api::{BackupLocation, conditions, names};
 
 /// A watched `BackupLocation` that may have failed to deserialize.
-type Guarded = DeserializeGuard<BackupLocation>;
+type GuardedLocation = DeserializeGuard<BackupLocation>;
 
 /// Interval between reconciles. Secrets are not watched, so this is also how often they are polled.
-const RESYNC: Duration = Duration::from_secs(30);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// Interval between full probes of a healthy bucket, whose configuration can change at any time.
-const ASKED_AGAIN: Duration = Duration::from_secs(300);
+const REPROBE_INTERVAL: Duration = Duration::from_secs(300);
 /// Minimum interval between triggered reconciles of all locations.
-const PACE: Duration = Duration::from_secs(2);
+const MIN_TRIGGER_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The controller's in-memory state. It is only a cache and is safe to lose.
-pub struct Locations {
+pub struct LocationController {
     ctx: Arc<Context>,
-    asked: Mutex<HashMap<String, Asked>>,
+    last_probes: Mutex<HashMap<String, LastProbe>>,
 }
 
 /// The last full probe of a bucket.
 #[derive(Clone, Debug)]
-struct Asked {
+struct LastProbe {
     /// The fingerprint of the probe's inputs.
-    basis: String,
-    at: Instant,
+    fingerprint: String,
+    probed_at: Instant,
     ready: bool,
 }
 
-impl Locations {
+impl LocationController {
     #[must_use]
     pub fn new(ctx: Arc<Context>) -> Self {
         Self {
             ctx,
-            asked: Mutex::default(),
+            last_probes: Mutex::default(),
         }
     }
 
-    fn asked(&self) -> MutexGuard<'_, HashMap<String, Asked>> {
-        self.asked.lock().unwrap_or_else(PoisonError::into_inner)
+    fn last_probes(&self) -> MutexGuard<'_, HashMap<String, LastProbe>> {
+        self.last_probes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Runs the controller until the process exits.
-pub async fn run(locations: Arc<Locations>, triggers: Triggers) {
-    let all = Api::<Guarded>::all(locations.ctx.client.clone());
-    Controller::new(all, watcher::Config::default().timeout(60))
-        .reconcile_all_on(triggers.paced(PACE))
+pub async fn run(controller: Arc<LocationController>, triggers: ReconcileTrigger) {
+    let api = Api::<GuardedLocation>::all(controller.ctx.client.clone());
+    Controller::new(api, watcher::Config::default().timeout(60))
+        .reconcile_all_on(triggers.throttled(MIN_TRIGGER_INTERVAL))
         // No concurrency limit: a reconcile spends most of its time waiting for the bucket.
         .with_config(Config::default().debounce(Duration::from_millis(200)))
-        .run(logged("location", reconcile), on_error, locations)
+        .run(with_reconcile_span("location", reconcile), on_error, controller)
         .for_each(|outcome| async move {
             // `on_error` has already logged any failure, and an object that was deleted meanwhile
             // is not an error.
@@ -83,32 +83,32 @@ pub async fn run(locations: Arc<Locations>, triggers: Triggers) {
         .await;
 }
 
-async fn reconcile(object: Arc<Guarded>, locations: Arc<Locations>) -> Result<Action, Error> {
-    let ctx = &locations.ctx;
+async fn reconcile(object: Arc<GuardedLocation>, controller: Arc<LocationController>) -> Result<Action, BackupReconcileError> {
+    let ctx = &controller.ctx;
     let (name, namespace) = (object.name_any(), object.namespace().unwrap_or_default());
     let location = match &object.0 {
         Ok(location) => location,
         Err(error) => {
             let error = error.to_string();
             // Locations have no finalizer to remove.
-            unreadable::complain::<BackupLocation>(ctx, &namespace, &name, &error, "", |_| false)
+            unreadable::report_parse_error::<BackupLocation>(ctx, &namespace, &name, &error, "", |_| false)
                 .await?;
             return Ok(Action::await_change());
         }
     };
-    pass(&locations, location).await?;
-    ctx.metrics.count_success(&namespace, &counted(&name));
-    Ok(Action::requeue(RESYNC))
+    reconcile_location(&controller, location).await?;
+    ctx.metrics.count_success(&namespace, &failure_key(&name));
+    Ok(Action::requeue(RESYNC_INTERVAL))
 }
 
 /// Reconciles one location, and probes its bucket if a probe is due.
 ///
 /// Returns only Kubernetes API errors. Bucket failures are reported in the location's status.
-pub async fn pass(locations: &Locations, location: &BackupLocation) -> anyhow::Result<()> {
-    let ctx = &locations.ctx;
+pub async fn reconcile_location(controller: &LocationController, location: &BackupLocation) -> anyhow::Result<()> {
+    let ctx = &controller.ctx;
     let uid = location.uid().unwrap_or_default();
     if location.metadata.deletion_timestamp.is_some() {
-        locations.asked().remove(&uid);
+        controller.last_probes().remove(&uid);
         return Ok(());
     }
     let regions = ctx.regions.state();
@@ -116,40 +116,40 @@ pub async fn pass(locations: &Locations, location: &BackupLocation) -> anyhow::R
         .iter()
         .find(|r| r.name_any() == location.spec.region);
     let region = region.map(AsRef::as_ref);
-    let question = look::question(ctx, location, region).await?;
-    let basis = question.basis();
-    let last = locations.asked().get(&uid).cloned();
-    let same = last.as_ref().is_some_and(|last| last.basis == basis);
-    let fresh = last.is_some_and(|last| last.ready && last.at.elapsed() < ASKED_AGAIN);
-    if same && fresh && look::lets_in(&question).await {
+    let request = look::prepare_probe(ctx, location, region).await?;
+    let fingerprint = request.fingerprint();
+    let last = controller.last_probes().get(&uid).cloned();
+    let unchanged = last.as_ref().is_some_and(|last| last.fingerprint == fingerprint);
+    let fresh = last.is_some_and(|last| last.ready && last.probed_at.elapsed() < REPROBE_INTERVAL);
+    if unchanged && fresh && look::accepts_credentials(&request).await {
         return Ok(());
     }
-    let found = look::look(&question, !same).await;
-    let draft = verdict::draft(location, region, found);
+    let result = look::probe_bucket(&request, !unchanged).await;
+    let draft = verdict::assess_location(location, region, result);
     let ready = draft.is_ready();
-    report(ctx, location, draft, Timestamp::now()).await?;
-    let asked = Asked {
-        basis,
-        at: Instant::now(),
+    update_status(ctx, location, draft, Timestamp::now()).await?;
+    let last_probe = LastProbe {
+        fingerprint,
+        probed_at: Instant::now(),
         ready,
     };
-    locations.asked().insert(uid, asked);
+    controller.last_probes().insert(uid, last_probe);
     Ok(())
 }
 
 /// Writes the status if it changed, and publishes an event if readiness changed.
-async fn report(
+async fn update_status(
     ctx: &Context,
     location: &BackupLocation,
-    draft: verdict::Draft,
+    draft: verdict::LocationStatusDraft,
     now: Timestamp,
 ) -> anyhow::Result<()> {
     let old = location.status.clone().unwrap_or_default();
     let generation = location.metadata.generation;
     let new = BackupLocationStatus {
-        conditions: conditions::merge(&old.conditions, &draft.verdicts, generation, now),
+        conditions: conditions::merge(&old.conditions, &draft.conditions, generation, now),
         observed_generation: generation,
-        seen: draft.seen,
+        seen: draft.observed,
     };
     if new == old {
         return Ok(());
@@ -167,8 +167,8 @@ async fn report(
     let params = PatchParams::apply(names::OPERATOR_FIELD_MANAGER).force();
     let name = location.name_any();
     let patch = Patch::Apply(patch);
-    let written = api.patch_status(&name, &params, &patch);
-    match bounded("update the BackupLocation status", written).await {
+    let request = api.patch_status(&name, &params, &patch);
+    match call_api("update the BackupLocation status", request).await {
         Ok(_) => {}
         Err(error) if matches!(error.downcast_ref::<kube::Error>(), Some(kube::Error::Api(s)) if s.is_not_found() || s.is_conflict()) =>
         {
@@ -176,11 +176,11 @@ async fn report(
         }
         Err(error) => return Err(error),
     }
-    if let Some(event) = readiness_changed(&old.conditions, &new.conditions) {
-        let of = location.object_ref(&());
-        let told = ctx.recorder.publish(&event, &of);
-        if let Err(error) = bounded("publish an event", told).await {
-            tracing::warn!(location = %name, error = words(&error), "failed to publish an event");
+    if let Some(event) = readiness_event(&old.conditions, &new.conditions) {
+        let object_ref = location.object_ref(&());
+        let publish = ctx.recorder.publish(&event, &object_ref);
+        if let Err(error) = call_api("publish an event", publish).await {
+            tracing::warn!(location = %name, error = format_error(&error), "failed to publish an event");
         }
     }
     Ok(())
@@ -188,16 +188,16 @@ async fn report(
 
 /// Returns the key for failure counting. The prefix distinguishes the location from a store with
 /// the same name.
-fn counted(name: &str) -> String {
+fn failure_key(name: &str) -> String {
     format!("location/{name}")
 }
 
 // kube's `Controller` passes these arguments by value.
 #[allow(clippy::needless_pass_by_value)]
-fn on_error(object: Arc<Guarded>, error: &Error, locations: Arc<Locations>) -> Action {
+fn on_error(object: Arc<GuardedLocation>, error: &BackupReconcileError, controller: Arc<LocationController>) -> Action {
     let (name, namespace) = (object.name_any(), object.namespace().unwrap_or_default());
-    let metrics = &locations.ctx.metrics;
-    let failures = metrics.count_failure(&namespace, &counted(&name));
+    let metrics = &controller.ctx.metrics;
+    let failures = metrics.count_failure(&namespace, &failure_key(&name));
     tracing::warn!(location = %name, %namespace, failures, %error, "reconcile failed");
     Action::requeue(backoff(failures))
 }

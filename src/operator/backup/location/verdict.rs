@@ -9,82 +9,82 @@ use domicile_api::{BackupLocation, Region};
 use domicile_backup::whereabouts::{Doubt, Told, judge};
 use domicile_ledger::failure::Reason;
 
-use super::look::BucketLook;
+use super::look::ProbeResult;
 use crate::common::progress::Progress;
 
 /// A location's status without transition times.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Draft {
+pub struct LocationStatusDraft {
     /// The conditions, in the order in which they appear in the status.
-    pub verdicts: Vec<ConditionDraft>,
+    pub conditions: Vec<ConditionDraft>,
     /// The observed bucket configuration.
-    pub seen: Option<BucketSeen>,
+    pub observed: Option<BucketSeen>,
 }
 
-impl Draft {
+impl LocationStatusDraft {
     #[must_use]
     pub fn is_ready(&self) -> bool {
         let ready = |v: &ConditionDraft| v.kind == conditions::READY && v.status == Some(true);
-        self.verdicts.iter().any(ready)
+        self.conditions.iter().any(ready)
     }
 }
 
 /// Computes the location's status. The location is ready only if its bucket is usable and in the
 /// declared Region.
 #[must_use]
-pub fn draft(location: &BackupLocation, region: Option<&Region>, found: BucketLook) -> Draft {
-    let (told, trouble) = match found {
-        BucketLook::Answered(told, None) => (Some(told), None),
-        BucketLook::Answered(told, Some(failure)) => {
-            (Some(told), Some(of_bucket(location, &failure)))
+pub fn assess_location(location: &BackupLocation, region: Option<&Region>, result: ProbeResult) -> LocationStatusDraft {
+    let (bucket_info, not_ready) = match result {
+        ProbeResult::Completed(bucket_info, None) => (Some(bucket_info), None),
+        ProbeResult::Completed(bucket_info, Some(failure)) => {
+            (Some(bucket_info), Some(classify_bucket_failure(location, &failure)))
         }
-        BucketLook::Failed(failure) => (remembered(location), Some(of_bucket(location, &failure))),
-        BucketLook::NotAsked(problem) => {
+        ProbeResult::Failed(failure) => (last_known_config(location), Some(classify_bucket_failure(location, &failure))),
+        ProbeResult::Skipped(problem) => {
             let progress = Progress::Stalled;
-            let known =
-                (problem.reason == reasons::CREDENTIALS_MISSING).then(|| remembered(location));
+            let last_known =
+                (problem.reason == reasons::CREDENTIALS_MISSING).then(|| last_known_config(location));
             (
-                known.flatten(),
+                last_known.flatten(),
                 Some((progress, problem.reason, problem.message)),
             )
         }
     };
-    let resident = resident(location, region, told.as_ref(), trouble.as_ref());
-    let trouble = match (&resident.status, trouble) {
-        (Some(true), trouble) => trouble,
-        (None, Some(trouble)) if told.is_none() => Some(trouble),
+    let resident = resident_condition(location, region, bucket_info.as_ref(), not_ready.as_ref());
+    let not_ready = match (&resident.status, not_ready) {
+        (Some(true), not_ready) => not_ready,
+        (None, Some(not_ready)) if bucket_info.is_none() => Some(not_ready),
         _ => Some((Progress::Stalled, resident.reason, resident.message.clone())),
     };
-    let (progress, reason, message) = trouble.unwrap_or_else(|| {
-        let words =
+    let (progress, reason, message) = not_ready.unwrap_or_else(|| {
+        let ready_message =
             "the bucket is usable for backups: writing, listing and deleting objects succeeded"
                 .to_owned();
-        (Progress::Ready, reasons::AS_SPECIFIED, words)
+        (Progress::Ready, reasons::AS_SPECIFIED, ready_message)
     });
-    let mut verdicts = progress.conditions(reason, &message).to_vec();
-    verdicts.push(resident);
-    Draft {
-        verdicts,
-        seen: told.map(|told| told.seen),
+    let mut drafts = progress.conditions(reason, &message).to_vec();
+    drafts.push(resident);
+    LocationStatusDraft {
+        conditions: drafts,
+        observed: bucket_info.map(|bucket_info| bucket_info.seen),
     }
 }
 
 /// The progress, reason and message of a location that is not ready.
-type Trouble = (Progress, &'static str, String);
+type NotReady = (Progress, &'static str, String);
 
-fn of_bucket(location: &BackupLocation, failure: &domicile_ledger::failure::Failure) -> Trouble {
-    let passes = matches!(failure.reason, Reason::Unreachable | Reason::Timeout);
-    let progress = if passes {
+fn classify_bucket_failure(location: &BackupLocation, failure: &domicile_ledger::failure::Failure) -> NotReady {
+    let is_transient = matches!(failure.reason, Reason::Unreachable | Reason::Timeout);
+    let progress = if is_transient {
         Progress::Reconciling
     } else {
         Progress::Stalled
     };
-    let words = format!("{}{}", failure.detail, look_at(location, failure.reason));
-    (progress, reasons::BUCKET_FAILS, words)
+    let message = format!("{}{}", failure.detail, config_hint(location, failure.reason));
+    (progress, reasons::BUCKET_FAILS, message)
 }
 
 /// Returns a message suffix that points to the setting most likely to have caused the failure.
-fn look_at(location: &BackupLocation, reason: Reason) -> String {
+fn config_hint(location: &BackupLocation, reason: Reason) -> String {
     let Some(s3) = &location.spec.s3 else {
         return String::new();
     };
@@ -103,28 +103,28 @@ fn look_at(location: &BackupLocation, reason: Reason) -> String {
 
 /// Returns the last observed bucket configuration, if the bucket was resident then and the spec has
 /// not changed since.
-fn remembered(location: &BackupLocation) -> Option<Told> {
+fn last_known_config(location: &BackupLocation) -> Option<Told> {
     let status = location.status.as_ref()?;
-    let same = status.observed_generation == location.metadata.generation;
-    let inside = conditions::is_true(&status.conditions, conditions::RESIDENT);
-    let seen = status.seen.clone().filter(|_| same && inside)?;
+    let spec_unchanged = status.observed_generation == location.metadata.generation;
+    let was_resident = conditions::is_true(&status.conditions, conditions::RESIDENT);
+    let observed = status.seen.clone().filter(|_| spec_unchanged && was_resident)?;
     Some(Told {
-        seen,
+        seen: observed,
         denied: Vec::new(),
     })
 }
 
-fn resident(
+fn resident_condition(
     location: &BackupLocation,
     region: Option<&Region>,
-    told: Option<&Told>,
-    trouble: Option<&Trouble>,
+    bucket_info: Option<&Told>,
+    not_ready: Option<&NotReady>,
 ) -> ConditionDraft {
     let kind = conditions::RESIDENT;
-    let Some(told) = told else {
-        let why = trouble.map_or("the object store was not queried", |(_, _, words)| words);
-        let words = format!("the bucket's location is unknown: {why}");
-        return ConditionDraft::unknown(kind, reasons::WHEREABOUTS_UNKNOWN, words);
+    let Some(bucket_info) = bucket_info else {
+        let cause = not_ready.map_or("the object store was not queried", |(_, _, message)| message);
+        let message = format!("the bucket's location is unknown: {cause}");
+        return ConditionDraft::unknown(kind, reasons::WHEREABOUTS_UNKNOWN, message);
     };
     let name = &location.spec.region;
     let endpoint = location
@@ -133,18 +133,18 @@ fn resident(
         .as_ref()
         .and_then(|s3| s3.endpoint.as_deref());
     match judge(
-        told,
+        bucket_info,
         endpoint,
         name,
         region.and_then(|r| r.spec.buckets.as_ref()),
     ) {
         Ok(()) => {
-            let words = format!("the bucket is in Region {name} and is not replicated");
-            ConditionDraft::new(kind, true, reasons::AS_SPECIFIED, words)
+            let message = format!("the bucket is in Region {name} and is not replicated");
+            ConditionDraft::new(kind, true, reasons::AS_SPECIFIED, message)
         }
-        Err(Doubt::Outside(words)) => ConditionDraft::new(kind, false, reasons::OUTSIDE, words),
-        Err(Doubt::Unknown(words)) => {
-            ConditionDraft::unknown(kind, reasons::WHEREABOUTS_UNKNOWN, words)
+        Err(Doubt::Outside(message)) => ConditionDraft::new(kind, false, reasons::OUTSIDE, message),
+        Err(Doubt::Unknown(message)) => {
+            ConditionDraft::unknown(kind, reasons::WHEREABOUTS_UNKNOWN, message)
         }
     }
 }
@@ -172,7 +172,7 @@ mod tests {
         Region::new("us-west", serde_json::from_value(spec).unwrap())
     }
 
-    fn told(region: &str) -> Told {
+    fn bucket_in(region: &str) -> Told {
         Told {
             seen: BucketSeen {
                 region: Some(region.into()),
@@ -183,97 +183,97 @@ mod tests {
     }
 
     /// Formats the status and reason of the Ready and Resident conditions.
-    fn said(location: &BackupLocation, found: BucketLook) -> String {
-        let draft = draft(location, Some(&region()), found);
-        let of = |kind| draft.verdicts.iter().find(|v| v.kind == kind).unwrap();
-        let show = |v: &ConditionDraft| {
+    fn summarize(location: &BackupLocation, result: ProbeResult) -> String {
+        let draft = assess_location(location, Some(&region()), result);
+        let condition = |kind| draft.conditions.iter().find(|v| v.kind == kind).unwrap();
+        let format_condition = |v: &ConditionDraft| {
             let status = v.status.map_or("Unknown".to_owned(), |s| s.to_string());
             format!("{status} {}", v.reason)
         };
         format!(
             "{}, {}",
-            show(of(conditions::READY)),
-            show(of(conditions::RESIDENT))
+            format_condition(condition(conditions::READY)),
+            format_condition(condition(conditions::RESIDENT))
         )
     }
 
     #[test]
-    fn what_may_be_wrong_with_the_location_itself_is_named() {
-        let mut of = location();
-        of.spec.s3.as_mut().unwrap().endpoint = Some("https://o.example".into());
-        for (reason, part) in [
+    fn failure_message_points_to_relevant_setting() {
+        let mut with_endpoint = location();
+        with_endpoint.spec.s3.as_mut().unwrap().endpoint = Some("https://o.example".into());
+        for (reason, expected) in [
             (Reason::Credentials, "Secret s3"),
             (Reason::Unreachable, "https://o.example"),
         ] {
-            let draft = draft(&of, None, BucketLook::Failed(Failure::new(reason, "why")));
-            let ready = draft.verdicts.iter().find(|v| v.kind == conditions::READY);
+            let draft = assess_location(&with_endpoint, None, ProbeResult::Failed(Failure::new(reason, "why")));
+            let ready = draft.conditions.iter().find(|v| v.kind == conditions::READY);
             let message = &ready.unwrap().message;
             assert!(
-                message.contains("why") && message.contains(part),
+                message.contains("why") && message.contains(expected),
                 "{message}"
             );
         }
     }
 
     #[test]
-    fn a_bucket_is_ready_only_where_it_should_be() {
-        let new = location();
-        let away = || BucketLook::Failed(Failure::new(Reason::Unreachable, "away"));
-        let missing = |reason| {
-            BucketLook::NotAsked(Problem {
+    fn ready_requires_usable_bucket_in_declared_region() {
+        let unprobed = location();
+        let unreachable = || ProbeResult::Failed(Failure::new(Reason::Unreachable, "away"));
+        let skipped = |reason| {
+            ProbeResult::Skipped(Problem {
                 reason,
                 message: "m".into(),
             })
         };
         let denied = Failure::new(Reason::Refused, "no");
-        for (found, expected) in [
+        for (result, expected) in [
             (
-                BucketLook::Answered(told("us-west-2"), None),
+                ProbeResult::Completed(bucket_in("us-west-2"), None),
                 "true AsSpecified, true AsSpecified",
             ),
             (
-                BucketLook::Answered(told("us-west-2"), Some(denied)),
+                ProbeResult::Completed(bucket_in("us-west-2"), Some(denied)),
                 "false BucketFails, true AsSpecified",
             ),
             (
-                BucketLook::Answered(told("eu-central-1"), None),
+                ProbeResult::Completed(bucket_in("eu-central-1"), None),
                 "false Outside, false Outside",
             ),
-            (away(), "false BucketFails, Unknown WhereaboutsUnknown"),
+            (unreachable(), "false BucketFails, Unknown WhereaboutsUnknown"),
             (
-                missing(reasons::REGION_NOT_FOUND),
+                skipped(reasons::REGION_NOT_FOUND),
                 "false RegionNotFound, Unknown WhereaboutsUnknown",
             ),
         ] {
-            assert_eq!(said(&new, found), expected);
+            assert_eq!(summarize(&unprobed, result), expected);
         }
-        let mut known = location();
-        let draft = draft(
-            &known,
+        let mut probed = location();
+        let draft = assess_location(
+            &probed,
             Some(&region()),
-            BucketLook::Answered(told("us-west-2"), None),
+            ProbeResult::Completed(bucket_in("us-west-2"), None),
         );
-        known.status = Some(BackupLocationStatus {
+        probed.status = Some(BackupLocationStatus {
             conditions: conditions::merge(
                 &[],
-                &draft.verdicts,
+                &draft.conditions,
                 Some(1),
                 jiff::Timestamp::UNIX_EPOCH,
             ),
             observed_generation: Some(1),
-            seen: draft.seen,
+            seen: draft.observed,
         });
         // The bucket stays resident during an outage or a key rotation.
-        assert_eq!(said(&known, away()), "false BucketFails, true AsSpecified");
-        let keys = missing(reasons::CREDENTIALS_MISSING);
+        assert_eq!(summarize(&probed, unreachable()), "false BucketFails, true AsSpecified");
+        let no_credentials = skipped(reasons::CREDENTIALS_MISSING);
         assert_eq!(
-            said(&known, keys),
+            summarize(&probed, no_credentials),
             "false CredentialsMissing, true AsSpecified"
         );
         // A changed spec may name a different bucket, whose location is unknown.
-        known.metadata.generation = Some(2);
+        probed.metadata.generation = Some(2);
         assert_eq!(
-            said(&known, away()),
+            summarize(&probed, unreachable()),
             "false BucketFails, Unknown WhereaboutsUnknown"
         );
     }

@@ -21,64 +21,64 @@ use domicile_ledger::workflow_file::ObjectStore;
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 
-use super::contents::{self, BackupKeysSeen, Contents, Goes, LineSeen, Of};
-use super::safe::Safe;
+use super::contents::{self, AvailableKeys, BackupInventory, ExpiredObjects, LineageSummary, InventoryParams};
+use super::safe::KeyEscrow;
 
 /// Maximum size of a JSON metadata object.
-const SMALL: usize = 64 << 10;
-const LISTED_AGAIN: Duration = Duration::from_secs(3600);
-const PEEKED_AGAIN: Duration = Duration::from_secs(300);
+const MAX_METADATA_BYTES: usize = 64 << 10;
+const FULL_LIST_INTERVAL: Duration = Duration::from_secs(3600);
+const WAL_POLL_INTERVAL: Duration = Duration::from_secs(300);
 /// Parallel uploads leave brief holes in the WAL archive, and only a full listing shows that one has closed.
 const GAP_RELIST_INTERVAL: Duration = Duration::from_secs(60);
 /// Number of objects per delete call.
-const AT_ONCE: usize = 500;
+const DELETE_BATCH_SIZE: usize = 500;
 
 /// The cached state of a store's directory in the bucket. It is safe to lose.
 #[derive(Default)]
-pub struct Catalogue {
+pub struct BackupCatalog {
     /// The summary of the last full listing, or `None` if no listing has succeeded yet.
-    pub contents: Option<Contents>,
+    pub inventory: Option<BackupInventory>,
     /// The error of the last attempt to delete expired objects.
-    pub untidy: Option<String>,
+    pub prune_error: Option<String>,
     /// The bucket and directory that the cache describes.
-    place: Option<(ObjectStore, String)>,
-    listed: Option<Instant>,
-    peeked: Option<Instant>,
-    pub safe: Safe,
+    location: Option<(ObjectStore, String)>,
+    last_full_list: Option<Instant>,
+    last_wal_poll: Option<Instant>,
+    pub key_escrow: KeyEscrow,
     /// The available keys and the `forget` flag at the last full listing.
-    asked: Option<(BackupKeysSeen, bool)>,
+    listed_with: Option<(AvailableKeys, bool)>,
     /// WAL segment size in bytes, by lineage directory.
-    segments: BTreeMap<String, u64>,
+    segment_sizes: BTreeMap<String, u64>,
     /// Manifests of completed base backups, by object name.
-    finished: BTreeMap<String, Done>,
+    manifests: BTreeMap<String, Done>,
 }
 
-fn damaged(name: &str) -> Failure {
-    let words = format!(
+fn corrupt_object_error(name: &str) -> Failure {
+    let message = format!(
         "failed to parse object {name} in the bucket; restore the object from a copy of the bucket, or delete the folder that contains \
          it"
     );
-    Failure::new(Reason::Protocol, words)
+    Failure::new(Reason::Protocol, message)
 }
 
-async fn read<T: DeserializeOwned>(bucket: &Bucket, name: &str) -> Result<Option<T>, Failure> {
-    let Some(bytes) = bucket.get(name, SMALL).await? else {
+async fn read_json<T: DeserializeOwned>(bucket: &Bucket, name: &str) -> Result<Option<T>, Failure> {
+    let Some(bytes) = bucket.get(name, MAX_METADATA_BYTES).await? else {
         return Ok(None);
     };
-    let read = serde_json::from_slice(&bytes);
-    read.map(Some).map_err(|_| damaged(name))
+    let parsed = serde_json::from_slice(&bytes);
+    parsed.map(Some).map_err(|_| corrupt_object_error(name))
 }
 
-impl Catalogue {
+impl BackupCatalog {
     /// Keeps the cache if it describes `place`, and otherwise returns an empty one.
     #[must_use]
-    pub fn of(self, place: &BackupFolder) -> Self {
+    pub fn for_folder(self, place: &BackupFolder) -> Self {
         let place = Some((place.bucket.clone(), place.folder.clone()));
-        if self.place == place {
+        if self.location == place {
             return self;
         }
         Self {
-            place,
+            location: place,
             ..Self::default()
         }
     }
@@ -90,129 +90,129 @@ impl Catalogue {
     pub async fn refresh(
         &mut self,
         bucket: &Bucket,
-        of: &Of<'_>,
-        ended: bool,
+        params: &InventoryParams<'_>,
+        backup_completed: bool,
         now: Timestamp,
     ) -> Result<bool, Failure> {
         let due = |at: Option<Instant>, after| at.is_none_or(|at| at.elapsed() >= after);
-        let asked = Some((of.keys.clone(), of.forget));
-        let mut all = ended || self.asked != asked || due(self.listed, self.relist_interval());
-        if !all && due(self.peeked, PEEKED_AGAIN) {
-            all = self.peek(bucket).await?;
-            self.peeked = Some(Instant::now());
+        let list_inputs = Some((params.keys.clone(), params.forget));
+        let mut full_list = backup_completed || self.listed_with != list_inputs || due(self.last_full_list, self.relist_interval());
+        if !full_list && due(self.last_wal_poll, WAL_POLL_INTERVAL) {
+            full_list = self.poll_new_wal(bucket).await?;
+            self.last_wal_poll = Some(Instant::now());
         }
-        if all {
-            self.list(bucket, of, now).await?;
-            self.asked = asked;
-            (self.listed, self.peeked) = (Some(Instant::now()), Some(Instant::now()));
+        if full_list {
+            self.list_all(bucket, params, now).await?;
+            self.listed_with = list_inputs;
+            (self.last_full_list, self.last_wal_poll) = (Some(Instant::now()), Some(Instant::now()));
         }
-        Ok(all)
+        Ok(full_list)
     }
 
     /// How long a full listing stays valid.
     fn relist_interval(&self) -> Duration {
-        if self.contents.as_ref().is_some_and(|contents| contents.gap) {
+        if self.inventory.as_ref().is_some_and(|contents| contents.has_wal_gap) {
             GAP_RELIST_INTERVAL
-        } else if self.untidy.is_some() {
-            PEEKED_AGAIN
+        } else if self.prune_error.is_some() {
+            WAL_POLL_INTERVAL
         } else {
-            LISTED_AGAIN
+            FULL_LIST_INTERVAL
         }
     }
 
-    async fn list(&mut self, bucket: &Bucket, of: &Of<'_>, now: Timestamp) -> Result<(), Failure> {
-        let (mut lines, mut keys) = (BTreeMap::<String, LineSeen>::new(), BTreeSet::new());
-        let mut finished = BTreeMap::new();
+    async fn list_all(&mut self, bucket: &Bucket, params: &InventoryParams<'_>, now: Timestamp) -> Result<(), Failure> {
+        let (mut lineages, mut keys) = (BTreeMap::<String, LineageSummary>::new(), BTreeSet::new());
+        let mut manifests = BTreeMap::new();
         let mut pages = bucket.pages("", "");
         while let Some(page) = pages.next().await? {
             for mut object in page {
                 let (folder, name) = match contents::object_kind(&object.name) {
-                    contents::ObjectKind::Line(folder, name) => {
+                    contents::ObjectKind::Lineage(folder, name) => {
                         (folder.to_owned(), name.to_owned())
                     }
-                    contents::ObjectKind::Key => {
+                    contents::ObjectKind::EscrowedKey => {
                         keys.insert(object.name);
                         continue;
                     }
                     contents::ObjectKind::Other => continue,
                 };
-                if !lines.contains_key(&folder) {
+                if !lineages.contains_key(&folder) {
                     let bytes = self.segment_bytes(bucket, &folder).await?;
-                    lines.insert(folder.clone(), LineSeen::new(&folder, bytes));
+                    lineages.insert(folder.clone(), LineageSummary::new(&folder, bytes));
                 }
-                let Some(line) = lines.get_mut(&folder) else {
+                let Some(lineage) = lineages.get_mut(&folder) else {
                     continue;
                 };
-                let done = mem::replace(&mut object.name, name);
-                line.add(&object);
+                let full_name = mem::replace(&mut object.name, name);
+                lineage.add(&object);
                 if !object.name.starts_with("base/") || !object.name.ends_with(DONE) {
                     continue;
                 }
-                let known = match self.finished.remove(&done) {
-                    Some(known) => Some(known),
-                    None => read::<Done>(bucket, &done).await?,
+                let manifest = match self.manifests.remove(&full_name) {
+                    Some(manifest) => Some(manifest),
+                    None => read_json::<Done>(bucket, &full_name).await?,
                 };
-                if let Some(known) = known {
-                    line.backups.push(known.clone());
-                    finished.insert(done, known);
+                if let Some(manifest) = manifest {
+                    lineage.backups.push(manifest.clone());
+                    manifests.insert(full_name, manifest);
                 }
             }
         }
-        self.finished = finished;
-        self.safe.found(keys);
+        self.manifests = manifests;
+        self.key_escrow.set_listed(keys);
         // A directory without lineage metadata was not written by Domicile, or is only now being
         // created.
-        let lines: Vec<LineSeen> = lines
+        let lineages: Vec<LineageSummary> = lineages
             .into_values()
             .filter(|l| l.segment_bytes > 0)
             .collect();
-        self.contents = Some(contents::look(&lines, of, now));
+        self.inventory = Some(contents::build_inventory(&lineages, params, now));
         Ok(())
     }
 
     /// Returns the WAL segment size of a lineage, or 0 if its metadata object is missing.
     async fn segment_bytes(&mut self, bucket: &Bucket, folder: &str) -> Result<u64, Failure> {
-        if let Some(known) = self.segments.get(folder) {
-            return Ok(*known);
+        if let Some(cached) = self.segment_sizes.get(folder) {
+            return Ok(*cached);
         }
-        let line = read::<Line>(bucket, &format!("{folder}{LINE}")).await?;
-        let Some(line) = line else {
+        let metadata = read_json::<Line>(bucket, &format!("{folder}{LINE}")).await?;
+        let Some(metadata) = metadata else {
             return Ok(0);
         };
-        self.segments.insert(folder.to_owned(), line.segment_bytes);
-        Ok(line.segment_bytes)
+        self.segment_sizes.insert(folder.to_owned(), metadata.segment_bytes);
+        Ok(metadata.segment_bytes)
     }
 
     /// Lists the WAL objects that were added since the last listing. Returns whether a full listing
     /// is needed.
-    async fn peek(&mut self, bucket: &Bucket) -> Result<bool, Failure> {
-        let tail = self.contents.as_mut().and_then(|c| c.tail.as_mut());
+    async fn poll_new_wal(&mut self, bucket: &Bucket) -> Result<bool, Failure> {
+        let tail = self.inventory.as_mut().and_then(|c| c.wal_end.as_mut());
         let Some(tail) = tail else {
             return Ok(true);
         };
-        let (under, after) = (
-            format!("{}wal/", tail.folder),
-            format!("{}{}", tail.folder, tail.last),
+        let (prefix, after) = (
+            format!("{}wal/", tail.dir),
+            format!("{}{}", tail.dir, tail.last_object),
         );
-        let (mut log, mut last) = (Extent::new(tail.segment_bytes), None);
-        let mut pages = bucket.pages(&under, &after);
+        let (mut wal, mut last) = (Extent::new(tail.segment_bytes), None);
+        let mut pages = bucket.pages(&prefix, &after);
         while let Some(page) = pages.next().await? {
             for mut object in page {
-                object.name = object.name.split_off(tail.folder.len());
-                log.add(&object);
+                object.name = object.name.split_off(tail.dir.len());
+                wal.add(&object);
                 last = Some(object.name);
             }
         }
-        if let Some((end, written)) = log.end() {
-            if log.gap(tail.end).is_some() {
+        if let Some((end, written)) = wal.end() {
+            if wal.gap(tail.end_lsn).is_some() {
                 return Ok(true);
             }
-            if end > tail.end {
-                (tail.end, tail.written) = (end, written);
+            if end > tail.end_lsn {
+                (tail.end_lsn, tail.uploaded_at) = (end, written);
             }
         }
         if let Some(last) = last {
-            tail.last = last;
+            tail.last_object = last;
         }
         Ok(false)
     }
@@ -221,87 +221,87 @@ impl Catalogue {
     /// later.
     ///
     /// On error, some objects may already have been deleted.
-    pub async fn tidy(&mut self, bucket: &Bucket) -> Result<usize, Failure> {
-        let goes = self.contents.as_mut().map(|c| mem::take(&mut c.goes));
-        let goes = goes.unwrap_or_default();
+    pub async fn delete_expired(&mut self, bucket: &Bucket) -> Result<usize, Failure> {
+        let expired = self.inventory.as_mut().map(|c| mem::take(&mut c.expired));
+        let expired = expired.unwrap_or_default();
         // Delete the manifests first, so that a backup never appears complete while chunks are
         // missing.
-        let mut ends = Vec::new();
-        for (line, goes) in &goes {
-            let (Goes::All(bases) | Goes::Part(Cut { bases, .. }, _)) = goes;
+        let mut manifest_names = Vec::new();
+        for (lineage_dir, expired) in &expired {
+            let (ExpiredObjects::All(bases) | ExpiredObjects::BeforeCutoff(Cut { bases, .. }, _)) = expired;
             let names = bases.iter();
-            let names = names.map(|id| format!("{line}{}{DONE}", base_folder(id)));
-            ends.extend(names.filter(|name| self.finished.contains_key(name)));
+            let names = names.map(|id| format!("{lineage_dir}{}{DONE}", base_folder(id)));
+            manifest_names.extend(names.filter(|name| self.manifests.contains_key(name)));
         }
-        for names in ends.chunks(AT_ONCE) {
+        for names in manifest_names.chunks(DELETE_BATCH_SIZE) {
             bucket.delete(names).await?;
         }
-        self.finished.retain(|name, _| !ends.contains(name));
-        let mut count = ends.len();
-        for (line, goes) in goes {
-            count += clear(bucket, &line, &goes).await?;
+        self.manifests.retain(|name, _| !manifest_names.contains(name));
+        let mut count = manifest_names.len();
+        for (lineage_dir, expired) in expired {
+            count += prune_lineage(bucket, &lineage_dir, &expired).await?;
         }
         Ok(count)
     }
 }
 
 /// Deletes the expired objects of one lineage.
-async fn clear(bucket: &Bucket, line: &str, goes: &Goes) -> Result<usize, Failure> {
-    let (mut count, mut pages) = (0, bucket.pages(line, ""));
+async fn prune_lineage(bucket: &Bucket, lineage_dir: &str, expired: &ExpiredObjects) -> Result<usize, Failure> {
+    let (mut count, mut pages) = (0, bucket.pages(lineage_dir, ""));
     // Delete the lineage metadata last, because it is needed to interpret the other objects.
-    let mut last = None;
+    let mut metadata_object = None;
     while let Some(page) = pages.next().await? {
         let mut names = Vec::new();
         for mut object in page {
             let name = object.name.clone();
-            object.name = object.name.split_off(line.len());
-            match goes {
-                Goes::All(_) if object.name == LINE => last = Some(name),
-                Goes::Part(cut, log) if !cut.takes(&object, log) => {}
+            object.name = object.name.split_off(lineage_dir.len());
+            match expired {
+                ExpiredObjects::All(_) if object.name == LINE => metadata_object = Some(name),
+                ExpiredObjects::BeforeCutoff(cutoff, wal) if !cutoff.takes(&object, wal) => {}
                 _ => names.push(name),
             }
         }
-        for names in names.chunks(AT_ONCE) {
+        for names in names.chunks(DELETE_BATCH_SIZE) {
             bucket.delete(names).await?;
         }
         count += names.len();
     }
-    bucket.delete(last.as_slice()).await?;
-    Ok(count + last.iter().len())
+    bucket.delete(metadata_object.as_slice()).await?;
+    Ok(count + metadata_object.iter().len())
 }
 
 /// The progress of a requested base backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct BaseProgress {
-    pub ended: bool,
+pub struct BaseBackupProgress {
+    pub completed: bool,
     /// When the last chunk was uploaded. Only set if the backup is late.
-    pub last_piece: Option<Timestamp>,
+    pub last_chunk_at: Option<Timestamp>,
 }
 
 /// Reads the progress of a requested base backup from the store's current lineage.
-pub async fn progress(
+pub async fn base_backup_progress(
     bucket: &Bucket,
     uid: &str,
-    wanted: &WantedBackup,
+    requested: &WantedBackup,
     late: bool,
-) -> Result<BaseProgress, Failure> {
+) -> Result<BaseBackupProgress, Failure> {
     let folders = bucket.folders("").await?;
-    let ours = folders.iter().filter_map(|folder| {
+    let own_lineages = folders.iter().filter_map(|folder| {
         let term = layout::line_term(folder, Some(uid))?;
         Some((term, folder))
     });
-    let Some((_, line)) = ours.max() else {
-        return Ok(BaseProgress::default());
+    let Some((_, lineage_dir)) = own_lineages.max() else {
+        return Ok(BaseBackupProgress::default());
     };
-    let folder = format!("{line}{}", base_folder(&wanted.id));
-    let done = bucket.get(&format!("{folder}{DONE}"), SMALL).await?;
-    let pieces = match late && done.is_none() {
+    let folder = format!("{lineage_dir}{}", base_folder(&requested.id));
+    let manifest = bucket.get(&format!("{folder}{DONE}"), MAX_METADATA_BYTES).await?;
+    let chunks = match late && manifest.is_none() {
         true => bucket.list(&folder, "").await?,
         false => Vec::new(),
     };
-    Ok(BaseProgress {
-        ended: done.is_some(),
-        last_piece: pieces.iter().map(|piece| piece.written).max(),
+    Ok(BaseBackupProgress {
+        completed: manifest.is_some(),
+        last_chunk_at: chunks.iter().map(|chunk| chunk.written).max(),
     })
 }
 
@@ -310,16 +310,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_archive_with_a_hole_is_listed_again_after_a_minute() {
+    fn archive_with_gap_is_relisted_after_a_minute() {
         let interval = |gap: bool| {
-            let catalogue = Catalogue {
-                contents: Some(Contents {
-                    gap,
-                    ..Contents::default()
+            let catalog = BackupCatalog {
+                inventory: Some(BackupInventory {
+                    has_wal_gap: gap,
+                    ..BackupInventory::default()
                 }),
-                ..Catalogue::default()
+                ..BackupCatalog::default()
             };
-            catalogue.relist_interval().as_secs()
+            catalog.relist_interval().as_secs()
         };
         assert_eq!((interval(true), interval(false)), (60, 3600));
     }

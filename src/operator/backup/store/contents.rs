@@ -15,19 +15,19 @@ use domicile_backup::layout::{self, DONE, Lsn};
 use domicile_backup::retention::{self, BasePieces, Cut, day, days_before};
 use jiff::{SignedDuration, Timestamp};
 
-use super::spans::{Span, restorable_spans};
+use super::spans::{RestorableSpan, restorable_spans};
 
 /// How long after a store's creation the pods of a deleted store with the same name may still
 /// write, including clock skew.
-const LAST_WORDS: SignedDuration = SignedDuration::from_hours(1);
+const PREDECESSOR_GRACE_PERIOD: SignedDuration = SignedDuration::from_hours(1);
 
 /// The kind of an object in a store's directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ObjectKind<'a> {
     /// An escrowed key.
-    Key,
+    EscrowedKey,
     /// An object of a lineage: the lineage directory, and the name relative to it.
-    Line(&'a str, &'a str),
+    Lineage(&'a str, &'a str),
     /// Any other object, such as a file that a user added.
     Other,
 }
@@ -36,12 +36,12 @@ pub enum ObjectKind<'a> {
 #[must_use]
 pub fn object_kind(name: &str) -> ObjectKind<'_> {
     if layout::key_day(name).is_some() || layout::workflow_key_parts(name).is_some() {
-        return ObjectKind::Key;
+        return ObjectKind::EscrowedKey;
     }
     let end = name.find('/').map_or(0, |at| at + 1);
     let (folder, rest) = name.split_at(end);
     match layout::line_term(folder, None) {
-        Some(_) => ObjectKind::Line(folder, rest),
+        Some(_) => ObjectKind::Lineage(folder, rest),
         None => ObjectKind::Other,
     }
 }
@@ -49,33 +49,33 @@ pub fn object_kind(name: &str) -> ObjectKind<'_> {
 /// A summary of one lineage's listing. Its size does not grow with the number of WAL segments or
 /// chunks.
 #[derive(Clone, Debug, Default)]
-pub struct LineSeen {
+pub struct LineageSummary {
     /// The lineage directory, with a trailing slash.
-    pub folder: String,
+    pub dir: String,
     /// WAL segment size in bytes.
     pub segment_bytes: u64,
     /// The archived WAL.
-    pub log: Extent,
+    pub wal: Extent,
     /// The name of the last WAL object.
-    pub last_of_log: String,
+    pub last_wal_object: String,
     /// The chunks of each base backup, by backup ID.
-    pub pieces: BTreeMap<String, BasePieces>,
+    pub chunks: BTreeMap<String, BasePieces>,
     /// The manifests of the completed base backups.
     pub backups: Vec<Done>,
     /// The first and last upload time of the objects that expire by age (erasure journal and
     /// timeline history).
-    lists: Option<(Timestamp, Timestamp)>,
+    journal_upload_range: Option<(Timestamp, Timestamp)>,
     /// The last upload time of any object.
-    last: Option<Timestamp>,
+    last_upload: Option<Timestamp>,
 }
 
-impl LineSeen {
+impl LineageSummary {
     #[must_use]
-    pub fn new(folder: &str, segment_bytes: u64) -> Self {
+    pub fn new(dir: &str, segment_bytes: u64) -> Self {
         Self {
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             segment_bytes,
-            log: Extent::new(segment_bytes),
+            wal: Extent::new(segment_bytes),
             ..Self::default()
         }
     }
@@ -83,109 +83,109 @@ impl LineSeen {
     /// Adds a listed object. Its name must be relative to the lineage directory.
     pub fn add(&mut self, object: &BucketObject) {
         let at = object.written;
-        self.last = self.last.max(Some(at));
-        if object.name.starts_with("wal/") && object.name > self.last_of_log {
-            self.last_of_log.clone_from(&object.name);
+        self.last_upload = self.last_upload.max(Some(at));
+        if object.name.starts_with("wal/") && object.name > self.last_wal_object {
+            self.last_wal_object.clone_from(&object.name);
         }
-        self.log.add(object);
+        self.wal.add(object);
         if retention::is_list(&object.name) {
-            let (first, last) = self.lists.unwrap_or((at, at));
-            self.lists = Some((first.min(at), last.max(at)));
+            let (first, last) = self.journal_upload_range.unwrap_or((at, at));
+            self.journal_upload_range = Some((first.min(at), last.max(at)));
         }
         if let Some((id, name)) = retention::base(&object.name) {
-            let new = BasePieces {
+            let empty = BasePieces {
                 count: 0,
                 first: at,
                 last: at,
             };
-            let known = self.pieces.entry(id.to_owned()).or_insert(new);
-            known.count += u64::from(name != DONE);
-            known.first = known.first.min(at);
-            known.last = known.last.max(at);
+            let chunks = self.chunks.entry(id.to_owned()).or_insert(empty);
+            chunks.count += u64::from(name != DONE);
+            chunks.first = chunks.first.min(at);
+            chunks.last = chunks.last.max(at);
         }
     }
 
     /// Returns whether all chunks of a base backup are present.
-    fn is_whole(&self, done: &Done) -> bool {
-        let pieces = self.pieces.get(&done.id);
-        pieces.is_some_and(|pieces| pieces.count >= done.pieces)
+    fn is_intact(&self, backup: &Done) -> bool {
+        let chunks = self.chunks.get(&backup.id);
+        chunks.is_some_and(|chunks| chunks.count >= backup.pieces)
     }
 
     /// Returns whether a base backup lacks a chunk while a later backup is intact.
-    fn is_outdone(&self, done: &Done) -> bool {
+    fn is_damaged_and_superseded(&self, backup: &Done) -> bool {
         let mut others = self.backups.iter();
-        !self.is_whole(done) && others.any(|other| other.end > done.end && self.is_whole(other))
+        !self.is_intact(backup) && others.any(|other| other.end > backup.end && self.is_intact(other))
     }
 
     /// Returns the base backups that count for retention: the intact ones, or all of them if none
     /// is intact.
-    fn counting(&self) -> Vec<Done> {
-        let whole = self.backups.iter().filter(|done| self.is_whole(done));
-        let whole: Vec<Done> = whole.cloned().collect();
-        if whole.is_empty() {
+    fn retention_candidates(&self) -> Vec<Done> {
+        let intact = self.backups.iter().filter(|backup| self.is_intact(backup));
+        let intact: Vec<Done> = intact.cloned().collect();
+        if intact.is_empty() {
             return self.backups.clone();
         }
-        whole
+        intact
     }
 
     /// Returns the upload time of the oldest retained object. Metadata outside the subdirectories
     /// is ignored: it is not encrypted, and can be as old as the lineage.
-    fn oldest(&self, cut: &Cut) -> Option<Timestamp> {
+    fn oldest_retained(&self, cutoff: &Cut) -> Option<Timestamp> {
         let bases = self
-            .pieces
+            .chunks
             .iter()
-            .filter(|(id, _)| !cut.bases.contains(*id));
-        let bases = bases.map(|(_, pieces)| pieces.first).min();
-        let lists = self.lists.filter(|(_, last)| *last >= cut.lists);
-        let lists = lists.map(|(first, _)| first.max(cut.lists));
-        let all = [bases, lists, self.log.oldest(cut.log)];
-        all.into_iter().flatten().min()
+            .filter(|(id, _)| !cutoff.bases.contains(*id));
+        let bases = bases.map(|(_, chunks)| chunks.first).min();
+        let journal = self.journal_upload_range.filter(|(_, last)| *last >= cutoff.lists);
+        let journal = journal.map(|(first, _)| first.max(cutoff.lists));
+        let candidates = [bases, journal, self.wal.oldest(cutoff.log)];
+        candidates.into_iter().flatten().min()
     }
 }
 
 /// Identifies the backup keys that are available, without any key material.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct BackupKeysSeen {
+pub struct AvailableKeys {
     /// The days that have a key, as `YYYY-MM-DD`.
     pub days: BTreeSet<String>,
     /// The last characters of each public key, which identify it.
-    pub ends: BTreeSet<String>,
+    pub suffixes: BTreeSet<String>,
     /// When the key Secret was created. If an earlier Secret was lost, the generated keys cannot
     /// decrypt anything older.
-    pub made: Timestamp,
+    pub secret_created_at: Timestamp,
 }
 
-impl BackupKeysSeen {
+impl AvailableKeys {
     /// Returns whether the key of a base backup is available.
-    fn open(&self, done: &Done) -> bool {
-        if let Some(key) = &done.key {
-            return self.ends.contains(key);
+    fn can_decrypt(&self, backup: &Done) -> bool {
+        if let Some(key) = &backup.key {
+            return self.suffixes.contains(key);
         }
         // The manifest does not name its key, so infer from the dates. A Secret that a user
         // restored has keys from before its own creation.
-        let (then, made) = (day(done.begun_at), day(self.made));
-        done.begun_at >= self.made || self.days.iter().any(|day| *day <= then && *day < made)
+        let (backup_day, secret_day) = (day(backup.begun_at), day(self.secret_created_at));
+        backup.begun_at >= self.secret_created_at || self.days.iter().any(|day| *day <= backup_day && *day < secret_day)
     }
 }
 
 /// The last observed end of the current lineage's WAL archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LogTail {
+pub struct WalArchiveEnd {
     /// The lineage directory.
-    pub folder: String,
+    pub dir: String,
     /// WAL segment size in bytes.
     pub segment_bytes: u64,
     /// The name of the last WAL object.
-    pub last: String,
+    pub last_object: String,
     /// The LSN at which the archive ends.
-    pub end: Lsn,
+    pub end_lsn: Lsn,
     /// When the WAL up to `end_lsn` was uploaded.
-    pub written: Timestamp,
+    pub uploaded_at: Timestamp,
 }
 
 /// This store's base backups that no available key decrypts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Unreadable {
+pub struct UndecryptableBackups {
     pub count: usize,
     /// When the first of them completed.
     pub from: Timestamp,
@@ -195,30 +195,30 @@ pub struct Unreadable {
 
 /// The objects of a lineage that can be deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Goes {
+pub enum ExpiredObjects {
     /// The whole lineage. Holds the IDs of its completed base backups.
     All(BTreeSet<String>),
     /// The objects before a retention cutoff. Also holds the lineage's WAL archive.
-    Part(Cut, Extent),
+    BeforeCutoff(Cut, Extent),
 }
 
 /// The store's identity, retention settings and keys, by which a listing is evaluated.
 #[derive(Clone, Copy, Debug)]
-pub struct Of<'a> {
+pub struct InventoryParams<'a> {
     /// The store's UID.
     pub uid: &'a str,
     /// When the store was created, if known.
-    pub made: Option<Timestamp>,
+    pub store_created_at: Option<Timestamp>,
     /// The retention window for point-in-time recovery, in days.
     pub keep_days: i64,
-    pub keys: &'a BackupKeysSeen,
+    pub keys: &'a AvailableKeys,
     /// Whether a user has asked to discard the backups that cannot be decrypted.
     pub forget: bool,
 }
 
 /// What can be restored from a store's directory, and what can be deleted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Contents {
+pub struct BackupInventory {
     /// The retained base backups that are intact and decryptable, newest first.
     pub backups: Vec<Done>,
     /// The newest usable base backup of the current lineage.
@@ -226,19 +226,19 @@ pub struct Contents {
     /// The start of the current lineage's uninterrupted recovery window.
     pub earliest: Option<Timestamp>,
     /// The restorable ranges of all lineages, earliest first.
-    pub spans: Vec<Span>,
-    pub tail: Option<LogTail>,
+    pub spans: Vec<RestorableSpan>,
+    pub wal_end: Option<WalArchiveEnd>,
     /// Whether the WAL archive has a gap after the start of `newest`.
-    pub gap: bool,
+    pub has_wal_gap: bool,
     /// The ID of a base backup that is more recent than `newest` but lacks a chunk.
-    pub broken: Option<String>,
-    pub unreadable: Option<Unreadable>,
+    pub damaged_backup: Option<String>,
+    pub undecryptable: Option<UndecryptableBackups>,
     /// The directories of lineages that another cluster writes.
-    pub others: Vec<String>,
+    pub foreign_lineages: Vec<String>,
     /// Whether it is certain that no other cluster writes to the store's directory.
-    pub is_ours_alone: bool,
+    pub is_sole_writer: bool,
     /// The objects that can be deleted, by lineage directory.
-    pub goes: BTreeMap<String, Goes>,
+    pub expired: BTreeMap<String, ExpiredObjects>,
     /// When the oldest retained base backup started.
     pub oldest_backup: Option<Timestamp>,
     /// The upload time of the oldest retained object. `None` until a base backup has completed,
@@ -248,149 +248,149 @@ pub struct Contents {
 
 /// Evaluates all lineages in a store's directory.
 #[must_use]
-pub fn look(lines: &[LineSeen], of: &Of<'_>, now: Timestamp) -> Contents {
-    let is_ours = |line: &LineSeen| layout::line_term(&line.folder, Some(of.uid)).is_some();
+pub fn build_inventory(lineages: &[LineageSummary], params: &InventoryParams<'_>, now: Timestamp) -> BackupInventory {
+    let is_ours = |lineage: &LineageSummary| layout::line_term(&lineage.dir, Some(params.uid)).is_some();
     // A previous store with the same name stopped before this one was created, so a later writer
     // belongs to another cluster.
-    let is_foreign = |line: &LineSeen| {
-        let since = of.made.and_then(|made| made.checked_add(LAST_WORDS).ok());
-        !is_ours(line) && since.is_some_and(|since| line.last > Some(since))
+    let is_foreign = |lineage: &LineageSummary| {
+        let since = params.store_created_at.and_then(|created_at| created_at.checked_add(PREDECESSOR_GRACE_PERIOD).ok());
+        !is_ours(lineage) && since.is_some_and(|since| lineage.last_upload > Some(since))
     };
     // A foreign writer can only be detected after the grace period.
-    let is_too_early = of
-        .made
-        .and_then(|made| made.checked_add(LAST_WORDS).ok())
+    let in_grace_period = params
+        .store_created_at
+        .and_then(|created_at| created_at.checked_add(PREDECESSOR_GRACE_PERIOD).ok())
         .is_some_and(|since| now < since);
-    let may_be_foreign = |line: &LineSeen| is_too_early && !is_ours(line);
-    let (foreign, lines): (Vec<&LineSeen>, Vec<&LineSeen>) =
-        lines.iter().partition(|line| is_foreign(line));
-    let ours = lines.iter().copied().filter(|line| is_ours(line));
-    let present = ours.max_by_key(|line| layout::line_term(&line.folder, None));
-    let since = days_before(now, of.keep_days);
+    let may_be_foreign = |lineage: &LineageSummary| in_grace_period && !is_ours(lineage);
+    let (foreign, lineages): (Vec<&LineageSummary>, Vec<&LineageSummary>) =
+        lineages.iter().partition(|lineage| is_foreign(lineage));
+    let own_lineages = lineages.iter().copied().filter(|lineage| is_ours(lineage));
+    let current = own_lineages.max_by_key(|lineage| layout::line_term(&lineage.dir, None));
+    let since = days_before(now, params.keep_days);
     // Earlier lineages expire only once the current one has a base backup.
-    let replaced = present.is_some_and(|line| !line.backups.is_empty());
-    let over = |line: &LineSeen| {
-        let is_present = present.is_some_and(|present| present.folder == line.folder);
-        replaced && !is_present && line.last.is_none_or(|last| last < since)
+    let replaced = current.is_some_and(|lineage| !lineage.backups.is_empty());
+    let is_expired = |lineage: &LineageSummary| {
+        let is_current = current.is_some_and(|current| current.dir == lineage.dir);
+        replaced && !is_current && lineage.last_upload.is_none_or(|last| last < since)
     };
-    let stay = || lines.iter().copied().filter(|line| !over(line));
+    let retained_lineages = || lineages.iter().copied().filter(|lineage| !is_expired(lineage));
     // Undecryptable backups can be discarded only once a decryptable one exists.
-    let opens = |done: &Done| of.keys.open(done);
-    let forget = of.forget && present.is_some_and(|line| line.backups.iter().any(opens));
-    let counting = |line: &LineSeen| {
-        let mut all = line.counting();
-        all.retain(|done| !forget || opens(done));
+    let can_decrypt = |backup: &Done| params.keys.can_decrypt(backup);
+    let forget = params.forget && current.is_some_and(|lineage| lineage.backups.iter().any(can_decrypt));
+    let candidates = |lineage: &LineageSummary| {
+        let mut all = lineage.retention_candidates();
+        all.retain(|backup| !forget || can_decrypt(backup));
         all
     };
-    let kept = |line: &LineSeen| -> Vec<Done> {
-        let all = counting(line);
-        let kept = retention::kept(&all, of.keep_days, now);
-        kept.into_iter().cloned().collect()
+    let retained_backups = |lineage: &LineageSummary| -> Vec<Done> {
+        let all = candidates(lineage);
+        let retained_backups = retention::kept(&all, params.keep_days, now);
+        retained_backups.into_iter().cloned().collect()
     };
-    let begun = stay().flat_map(kept).map(|done| done.begun_at);
-    let oldest_backup = begun.min();
+    let start_times = retained_lineages().flat_map(retained_backups).map(|backup| backup.begun_at);
+    let oldest_backup = start_times.min();
 
-    let mut contents = Contents {
+    let mut inventory = BackupInventory {
         oldest_backup,
-        others: foreign.iter().map(|line| line.folder.clone()).collect(),
-        is_ours_alone: foreign.is_empty() && !lines.iter().any(|line| may_be_foreign(line)),
-        ..Contents::default()
+        foreign_lineages: foreign.iter().map(|lineage| lineage.dir.clone()).collect(),
+        is_sole_writer: foreign.is_empty() && !lineages.iter().any(|lineage| may_be_foreign(lineage)),
+        ..BackupInventory::default()
     };
-    for line in lines.iter().copied() {
-        let ids = |all: &[Done]| all.iter().map(|done| done.id.clone()).collect();
-        if over(line) {
-            let all = Goes::All(ids(&line.backups));
-            if !may_be_foreign(line) {
-                contents.goes.insert(line.folder.clone(), all);
+    for lineage in lineages.iter().copied() {
+        let ids = |all: &[Done]| all.iter().map(|backup| backup.id.clone()).collect();
+        if is_expired(lineage) {
+            let all = ExpiredObjects::All(ids(&lineage.backups));
+            if !may_be_foreign(lineage) {
+                inventory.expired.insert(lineage.dir.clone(), all);
             }
             continue;
         }
         let oldest = oldest_backup.unwrap_or(Timestamp::MIN);
-        let mut cut = Cut::new(&line.pieces, &counting(line), of.keep_days, oldest, now);
+        let mut cutoff = Cut::new(&lineage.chunks, &candidates(lineage), params.keep_days, oldest, now);
         if forget {
-            let lost = line.backups.iter().filter(|done| !opens(done));
-            cut.bases.extend(lost.map(|done| done.id.clone()));
+            let lost = lineage.backups.iter().filter(|backup| !can_decrypt(backup));
+            cutoff.bases.extend(lost.map(|backup| backup.id.clone()));
         }
         // A restore would pick the damaged backup and fail, although an earlier backup reaches the
         // same recovery targets.
-        let damaged = line.backups.iter().filter(|done| line.is_outdone(done));
-        cut.bases.extend(damaged.map(|done| done.id.clone()));
-        contents.oldest_object = [contents.oldest_object, line.oldest(&cut)]
+        let damaged = lineage.backups.iter().filter(|backup| lineage.is_damaged_and_superseded(backup));
+        cutoff.bases.extend(damaged.map(|backup| backup.id.clone()));
+        inventory.oldest_object = [inventory.oldest_object, lineage.oldest_retained(&cutoff)]
             .into_iter()
             .flatten()
             .min();
-        let old = line.lists.is_some_and(|(first, _)| first < cut.lists);
-        let any = !cut.bases.is_empty() || old || cut.log > 0 && line.log.has_done_with(cut.log);
-        if any && !may_be_foreign(line) {
-            let part = Goes::Part(cut, line.log.clone());
-            contents.goes.insert(line.folder.clone(), part);
+        let has_expired_journal = lineage.journal_upload_range.is_some_and(|(first, _)| first < cutoff.lists);
+        let has_expired = !cutoff.bases.is_empty() || has_expired_journal || cutoff.log > 0 && lineage.wal.has_done_with(cutoff.log);
+        if has_expired && !may_be_foreign(lineage) {
+            let expired = ExpiredObjects::BeforeCutoff(cutoff, lineage.wal.clone());
+            inventory.expired.insert(lineage.dir.clone(), expired);
         }
     }
-    contents.oldest_object = match oldest_backup {
-        Some(begun) => contents.oldest_object.map(|oldest| oldest.min(begun)),
+    inventory.oldest_object = match oldest_backup {
+        Some(start_times) => inventory.oldest_object.map(|oldest| oldest.min(start_times)),
         None => None,
     };
-    for line in stay() {
-        let (readable, lost): (Vec<Done>, Vec<Done>) = kept(line).into_iter().partition(opens);
-        if is_ours(line) {
-            contents.miss(&lost);
+    for lineage in retained_lineages() {
+        let (readable, lost): (Vec<Done>, Vec<Done>) = retained_backups(lineage).into_iter().partition(can_decrypt);
+        if is_ours(lineage) {
+            inventory.add_undecryptable(&lost);
         }
-        let whole: Vec<&Done> = readable.iter().filter(|done| line.is_whole(done)).collect();
-        contents.spans.extend(restorable_spans(&line.log, &whole));
-        contents.backups.extend(whole.into_iter().cloned());
+        let intact: Vec<&Done> = readable.iter().filter(|backup| lineage.is_intact(backup)).collect();
+        inventory.spans.extend(restorable_spans(&lineage.wal, &intact));
+        inventory.backups.extend(intact.into_iter().cloned());
     }
-    contents.spans.sort_unstable();
-    contents
+    inventory.spans.sort_unstable();
+    inventory
         .backups
-        .sort_by_key(|done| std::cmp::Reverse(done.finished_at));
-    if let Some(line) = present {
-        contents.of_present(line, &opens);
+        .sort_by_key(|backup| std::cmp::Reverse(backup.finished_at));
+    if let Some(lineage) = current {
+        inventory.summarize_current_lineage(lineage, &can_decrypt);
     }
-    contents
+    inventory
 }
 
-impl Contents {
-    fn miss(&mut self, lost: &[Done]) {
-        for done in lost {
-            let at = done.finished_at;
-            let known = self.unreadable.get_or_insert(Unreadable {
+impl BackupInventory {
+    fn add_undecryptable(&mut self, lost: &[Done]) {
+        for backup in lost {
+            let at = backup.finished_at;
+            let summary = self.undecryptable.get_or_insert(UndecryptableBackups {
                 count: 0,
                 from: at,
                 to: at,
             });
-            known.count += 1;
-            known.from = known.from.min(at);
-            known.to = known.to.max(at);
+            summary.count += 1;
+            summary.from = summary.from.min(at);
+            summary.to = summary.to.max(at);
         }
     }
 
     /// Fills in the fields that describe the current lineage.
-    fn of_present(&mut self, line: &LineSeen, opens: &dyn Fn(&Done) -> bool) {
-        let opened = line.backups.iter().filter(|done| opens(done));
-        let (mut backups, broken): (Vec<&Done>, Vec<&Done>) =
-            opened.partition(|done| line.is_whole(done));
-        backups.sort_by_key(|done| done.end);
+    fn summarize_current_lineage(&mut self, lineage: &LineageSummary, can_decrypt: &dyn Fn(&Done) -> bool) {
+        let decryptable = lineage.backups.iter().filter(|backup| can_decrypt(backup));
+        let (mut backups, damaged): (Vec<&Done>, Vec<&Done>) =
+            decryptable.partition(|backup| lineage.is_intact(backup));
+        backups.sort_by_key(|backup| backup.end);
         // If a later backup was encrypted with a lost key, the WAL since then cannot be decrypted
         // either.
         let last = backups.last().copied();
-        let lost = |done: &Done| !opens(done) && last.is_none_or(|last| done.end > last.end);
-        let newest = last.filter(|_| !line.backups.iter().any(lost));
+        let lost = |backup: &Done| !can_decrypt(backup) && last.is_none_or(|last| backup.end > last.end);
+        let newest = last.filter(|_| !lineage.backups.iter().any(lost));
         self.newest = newest.cloned();
-        let broken = broken.into_iter().max_by_key(|done| done.end);
-        let broken = broken.filter(|done| newest.is_none_or(|newest| newest.end < done.end));
-        self.broken = broken.map(|done| done.id.clone());
-        let kept = |done: &&&Done| self.backups.iter().any(|kept| kept.id == done.id);
-        let whole = |done: &&&Done| line.log.gap(done.start).is_none();
-        let first = backups.iter().filter(kept).find(whole);
+        let damaged = damaged.into_iter().max_by_key(|backup| backup.end);
+        let damaged = damaged.filter(|backup| newest.is_none_or(|newest| newest.end < backup.end));
+        self.damaged_backup = damaged.map(|backup| backup.id.clone());
+        let is_retained = |backup: &&&Done| self.backups.iter().any(|is_retained| is_retained.id == backup.id);
+        let has_continuous_wal = |backup: &&&Done| lineage.wal.gap(backup.start).is_none();
+        let first = backups.iter().filter(is_retained).find(has_continuous_wal);
         let first = first.filter(|_| newest.is_some());
-        self.earliest = first.map(|done| done.finished_at);
-        self.gap = newest.is_some_and(|done| line.log.gap(done.start).is_some());
-        self.tail = line.log.end().map(|(end, written)| LogTail {
-            folder: line.folder.clone(),
-            segment_bytes: line.segment_bytes,
-            last: line.last_of_log.clone(),
-            end,
-            written,
+        self.earliest = first.map(|backup| backup.finished_at);
+        self.has_wal_gap = newest.is_some_and(|backup| lineage.wal.gap(backup.start).is_some());
+        self.wal_end = lineage.wal.end().map(|(end, written)| WalArchiveEnd {
+            dir: lineage.dir.clone(),
+            segment_bytes: lineage.segment_bytes,
+            last_object: lineage.last_wal_object.clone(),
+            end_lsn: end,
+            uploaded_at: written,
         });
     }
 }
@@ -400,7 +400,7 @@ mod tests {
     use super::*;
     use domicile_backup::layout::{LINE, LogObject, base_folder, base_piece, erased, segment_name};
 
-    const BYTES: u64 = 1 << 30;
+    const SEGMENT_BYTES: u64 = 1 << 30;
 
     fn at(day: i64) -> Timestamp {
         Timestamp::from_second(day * 86_400 + 7200).unwrap()
@@ -421,13 +421,13 @@ mod tests {
             let number = u64::try_from(day).unwrap();
             add(base_piece(&id(day), 0), day);
             add(format!("{}{DONE}", base_folder(&id(day))), day);
-            let file = segment_name(1, number, BYTES);
-            let log = LogObject {
+            let file = segment_name(1, number, SEGMENT_BYTES);
+            let segment = LogObject {
                 term,
                 file,
                 upto: None,
             };
-            add(log.name(), day);
+            add(segment.name(), day);
             add(erased(term, number), day);
         }
         objects
@@ -437,19 +437,19 @@ mod tests {
         at(day).strftime("%Y%m%dT%H%M%SZ").to_string()
     }
 
-    fn seen(uid: &str, term: u64, objects: &[BucketObject]) -> LineSeen {
-        let mut line = LineSeen::new(&layout::line_folder(uid, term), BYTES);
+    fn summarize(uid: &str, term: u64, objects: &[BucketObject]) -> LineageSummary {
+        let mut lineage = LineageSummary::new(&layout::line_folder(uid, term), SEGMENT_BYTES);
         for object in objects {
-            line.add(object);
+            lineage.add(object);
             if object.name.ends_with(DONE) {
                 let day = object.written.as_second() / 86_400;
                 let number = u64::try_from(day).unwrap();
-                line.backups.push(Done {
+                lineage.backups.push(Done {
                     id: id(day),
                     begun_at: at(day),
                     finished_at: at(day),
-                    start: number * BYTES,
-                    end: number * BYTES + 1,
+                    start: number * SEGMENT_BYTES,
+                    end: number * SEGMENT_BYTES + 1,
                     pieces: 1,
                     bytes: 1,
                     unpacked_bytes: 1,
@@ -458,121 +458,121 @@ mod tests {
                 });
             }
         }
-        line
+        lineage
     }
 
-    fn line(uid: &str, term: u64, days: std::ops::RangeInclusive<i64>) -> LineSeen {
-        seen(uid, term, &objects(term, days))
+    fn lineage(uid: &str, term: u64, days: std::ops::RangeInclusive<i64>) -> LineageSummary {
+        summarize(uid, term, &objects(term, days))
     }
 
-    fn keys() -> BackupKeysSeen {
-        BackupKeysSeen {
+    fn keys() -> AvailableKeys {
+        AvailableKeys {
             days: (0..60).map(|n| day(at(n))).collect(),
-            made: at(0),
-            ..BackupKeysSeen::default()
+            secret_created_at: at(0),
+            ..AvailableKeys::default()
         }
     }
 
-    fn look(
-        lines: &[LineSeen],
+    fn inventory_at(
+        lineages: &[LineageSummary],
         uid: &str,
-        keys: &BackupKeysSeen,
+        keys: &AvailableKeys,
         keep_days: i64,
         now: i64,
-    ) -> Contents {
-        let of = Of {
+    ) -> BackupInventory {
+        let params = InventoryParams {
             uid,
-            made: None,
+            store_created_at: None,
             keep_days,
             keys,
             forget: false,
         };
-        super::look(lines, &of, at(now))
+        super::build_inventory(lineages, &params, at(now))
     }
 
     #[test]
-    fn an_object_is_a_key_or_some_line_s() {
-        for (name, what) in [
+    fn classifies_objects_by_name() {
+        for (name, expected) in [
             ("README.txt", ObjectKind::Other),
-            ("keys/2026-11-22.age", ObjectKind::Key),
-            ("workflow-keys/readers/3f9a01c2/hash.age", ObjectKind::Key),
-            ("u_00000001/wal/x", ObjectKind::Line("u_00000001/", "wal/x")),
+            ("keys/2026-11-22.age", ObjectKind::EscrowedKey),
+            ("workflow-keys/readers/3f9a01c2/hash.age", ObjectKind::EscrowedKey),
+            ("u_00000001/wal/x", ObjectKind::Lineage("u_00000001/", "wal/x")),
             ("notes/mine", ObjectKind::Other),
         ] {
-            assert_eq!(object_kind(name), what, "{name}");
+            assert_eq!(object_kind(name), expected, "{name}");
         }
     }
 
     #[test]
-    fn the_past_stays_as_long_as_it_can_be_wanted_and_goes_as_a_whole() {
-        let lines = [line("u", 1, 1..=10), line("u", 4, 11..=15)];
-        let seen = look(&lines, "u", &keys(), 7, 15);
-        assert_eq!(seen.newest.as_ref().map(|d| d.begun_at), Some(at(15)));
+    fn old_lineage_is_retained_then_expires_as_a_whole() {
+        let lineages = [lineage("u", 1, 1..=10), lineage("u", 4, 11..=15)];
+        let inventory = inventory_at(&lineages, "u", &keys(), 7, 15);
+        assert_eq!(inventory.newest.as_ref().map(|d| d.begun_at), Some(at(15)));
         // The window starts on day 8 and covers two lineages. The current lineage starts on day 11.
         assert_eq!(
-            (seen.oldest_backup, seen.earliest),
+            (inventory.oldest_backup, inventory.earliest),
             (Some(at(8)), Some(at(11)))
         );
-        let span = |from, to| Span {
+        let span = |from, to| RestorableSpan {
             from: at(from),
             to: at(to),
         };
-        assert_eq!(seen.spans, [span(8, 10), span(11, 15)]);
+        assert_eq!(inventory.spans, [span(8, 10), span(11, 15)]);
         assert_eq!(
-            seen.oldest_object,
+            inventory.oldest_object,
             Some(at(7)),
             "an erasure of the day before"
         );
-        let later = look(&lines, "u", &keys(), 4, 15);
-        assert!(matches!(later.goes[&lines[0].folder], Goes::All(_)));
-        assert!(later.backups.iter().all(|done| done.begun_at >= at(11)));
+        let later = inventory_at(&lineages, "u", &keys(), 4, 15);
+        assert!(matches!(later.expired[&lineages[0].dir], ExpiredObjects::All(_)));
+        assert!(later.backups.iter().all(|backup| backup.begun_at >= at(11)));
         // A new store with the same name, which has no backup yet.
-        let new = look(&lines, "v", &keys(), 1, 40);
+        let new = inventory_at(&lineages, "v", &keys(), 1, 40);
         assert!(new.newest.is_none() && !new.backups.is_empty() && new.spans.len() == 2);
-        assert!(!new.goes.values().any(|goes| matches!(goes, Goes::All(_))));
+        assert!(!new.expired.values().any(|expired| matches!(expired, ExpiredObjects::All(_))));
     }
 
     #[test]
-    fn what_somebody_else_still_writes_never_goes() {
-        let lines = [line("theirs", 1, 1..=20), line("u", 1, 18..=30)];
-        let of = Of {
+    fn foreign_lineage_never_expires() {
+        let lineages = [lineage("theirs", 1, 1..=20), lineage("u", 1, 18..=30)];
+        let params = InventoryParams {
             uid: "u",
-            made: Some(at(18)),
+            store_created_at: Some(at(18)),
             keep_days: 1,
             keys: &keys(),
             forget: false,
         };
-        let seen = super::look(&lines, &of, at(30));
-        assert_eq!(seen.others, ["theirs_00000001/"]);
-        assert!(!seen.is_ours_alone);
+        let inventory = super::build_inventory(&lineages, &params, at(30));
+        assert_eq!(inventory.foreign_lineages, ["theirs_00000001/"]);
+        assert!(!inventory.is_sole_writer);
         // A newly created store cannot detect a foreign writer yet.
-        let young = [line("theirs", 1, 1..=20), line("u", 1, 20..=20)];
-        let just = Of {
-            made: at(20).checked_sub(LAST_WORDS / 2).ok(),
-            ..of
+        let young = [lineage("theirs", 1, 1..=20), lineage("u", 1, 20..=20)];
+        let just_created = InventoryParams {
+            store_created_at: at(20).checked_sub(PREDECESSOR_GRACE_PERIOD / 2).ok(),
+            ..params
         };
-        let seen = super::look(&young, &just, at(20));
-        assert!(seen.goes.is_empty() && !seen.is_ours_alone, "{seen:?}");
-        let seen = super::look(&lines, &of, at(30));
-        assert!(!seen.goes.contains_key("theirs_00000001/"));
-        assert_eq!(seen.oldest_backup, Some(at(29)), "foreign backups must not affect key retention");
+        let inventory = super::build_inventory(&young, &just_created, at(20));
+        assert!(inventory.expired.is_empty() && !inventory.is_sole_writer, "{inventory:?}");
+        let inventory = super::build_inventory(&lineages, &params, at(30));
+        assert!(!inventory.expired.contains_key("theirs_00000001/"));
+        assert_eq!(inventory.oldest_backup, Some(at(29)), "foreign backups must not affect key retention");
         // A lineage that ended before the store was created belongs to a predecessor.
-        let later = Of {
-            made: Some(at(20)),
-            ..of
+        let later = InventoryParams {
+            store_created_at: Some(at(20)),
+            ..params
         };
-        let seen = super::look(&lines, &later, at(30));
-        assert!(seen.others.is_empty() && seen.goes.contains_key("theirs_00000001/"));
+        let inventory = super::build_inventory(&lineages, &later, at(30));
+        assert!(inventory.foreign_lineages.is_empty() && inventory.expired.contains_key("theirs_00000001/"));
     }
 
     #[test]
-    fn who_was_erased_stays_on_the_list_for_backups_of_earlier_lines() {
-        let mut second = line("u", 4, 11..=15);
+    fn erasure_journal_is_retained_for_earlier_lineages() {
+        let mut second = lineage("u", 4, 11..=15);
         // The lineage's first backup is taken days after its first erasure.
-        second.backups.retain(|done| done.begun_at >= at(14));
-        let first = line("u", 1, 1..=10);
-        let seen = look(&[first, second.clone()], "u", &keys(), 7, 15);
-        let Some(Goes::Part(cut, log)) = seen.goes.get(&second.folder) else {
+        second.backups.retain(|backup| backup.begun_at >= at(14));
+        let first = lineage("u", 1, 1..=10);
+        let inventory = inventory_at(&[first, second.clone()], "u", &keys(), 7, 15);
+        let Some(ExpiredObjects::BeforeCutoff(cutoff, wal)) = inventory.expired.get(&second.dir) else {
             panic!("WAL before the first backup should expire");
         };
         let erased = BucketObject {
@@ -580,44 +580,44 @@ mod tests {
             bytes: 1,
             written: at(11),
         };
-        assert!(!cut.takes(&erased, log));
+        assert!(!cutoff.takes(&erased, wal));
     }
 
     #[test]
-    fn a_gap_and_a_lost_key_take_backups_out() {
-        let missing = segment_name(1, 3, BYTES);
+    fn wal_gap_and_lost_key_make_backups_unusable() {
+        let missing = segment_name(1, 3, SEGMENT_BYTES);
         let mut gap = objects(1, 1..=5);
         gap.retain(|object| !object.name.contains(&missing));
-        let mut gap = seen("u", 1, &gap);
-        let found = look(&[gap.clone()], "u", &keys(), 30, 5);
-        assert_eq!((found.earliest, found.gap), (Some(at(4)), false));
-        assert_eq!(found.spans.len(), 2, "{:?}", found.spans);
+        let mut gap = summarize("u", 1, &gap);
+        let inventory = inventory_at(&[gap.clone()], "u", &keys(), 30, 5);
+        assert_eq!((inventory.earliest, inventory.has_wal_gap), (Some(at(4)), false));
+        assert_eq!(inventory.spans.len(), 2, "{:?}", inventory.spans);
         gap.backups.truncate(2);
-        assert!(look(&[gap.clone()], "u", &keys(), 30, 5).gap);
-        let lost = BackupKeysSeen {
+        assert!(inventory_at(&[gap.clone()], "u", &keys(), 30, 5).has_wal_gap);
+        let lost = AvailableKeys {
             days: [day(at(9)), day(at(10))].into(),
-            made: at(9),
-            ..BackupKeysSeen::default()
+            secret_created_at: at(9),
+            ..AvailableKeys::default()
         };
-        let found = look(&[gap], "u", &lost, 30, 9);
-        assert!(found.newest.is_none() && found.backups.is_empty() && found.spans.is_empty());
-        let unreadable = found.unreadable.unwrap();
+        let inventory = inventory_at(&[gap], "u", &lost, 30, 9);
+        assert!(inventory.newest.is_none() && inventory.backups.is_empty() && inventory.spans.is_empty());
+        let unreadable = inventory.undecryptable.unwrap();
         assert_eq!((unreadable.count, unreadable.to), (2, at(2)));
     }
 
     #[test]
-    fn a_backup_says_itself_which_key_opens_it() {
-        let mut line = line("u", 1, 1..=5);
-        line.backups[4].key = Some("new".into());
-        line.backups[3].key = Some("old".into());
-        let keys = |ends: &[&str]| BackupKeysSeen {
+    fn matches_backup_to_key_named_in_its_manifest() {
+        let mut summary = lineage("u", 1, 1..=5);
+        summary.backups[4].key = Some("new".into());
+        summary.backups[3].key = Some("old".into());
+        let keys = |suffixes: &[&str]| AvailableKeys {
             days: [day(at(5))].into(),
-            ends: ends.iter().map(|end| (*end).to_owned()).collect(),
-            made: at(5),
+            suffixes: suffixes.iter().map(|suffix| (*suffix).to_owned()).collect(),
+            secret_created_at: at(5),
         };
-        let count = |keys: &BackupKeysSeen| {
-            let seen = look(&[line.clone()], "u", keys, 30, 5);
-            (seen.backups.len(), seen.unreadable.map(|lost| lost.count))
+        let count = |keys: &AvailableKeys| {
+            let inventory = inventory_at(&[summary.clone()], "u", keys, 30, 5);
+            (inventory.backups.len(), inventory.undecryptable.map(|lost| lost.count))
         };
         assert_eq!(count(&keys(&["new"])), (1, Some(4)));
         // The backup is no older than the Secret, but was encrypted with a key from the previous
@@ -626,37 +626,37 @@ mod tests {
         assert_eq!(count(&keys(&["new", "old"])), (2, Some(3)));
         // The user discards the undecryptable backups.
         let keys = keys(&["new"]);
-        let of = Of {
+        let params = InventoryParams {
             uid: "u",
-            made: None,
+            store_created_at: None,
             keep_days: 30,
             keys: &keys,
             forget: true,
         };
-        let seen = super::look(&[line.clone()], &of, at(5));
-        let Some(Goes::Part(cut, _)) = seen.goes.get(&line.folder) else {
+        let inventory = super::build_inventory(&[summary.clone()], &params, at(5));
+        let Some(ExpiredObjects::BeforeCutoff(cutoff, _)) = inventory.expired.get(&summary.dir) else {
             panic!("undecryptable backups should expire");
         };
-        assert_eq!((cut.bases.len(), seen.unreadable), (4, None));
+        assert_eq!((cutoff.bases.len(), inventory.undecryptable), (4, None));
     }
 
     #[test]
-    fn a_backup_that_lacks_a_piece_is_none() {
-        let lacks = |day| {
+    fn backup_with_missing_chunk_is_unusable() {
+        let without_chunk = |day| {
             let mut objects = objects(1, 1..=5);
             objects.retain(|object| object.name != base_piece(&id(day), 0));
-            look(&[seen("u", 1, &objects)], "u", &keys(), 30, 5)
+            inventory_at(&[summarize("u", 1, &objects)], "u", &keys(), 30, 5)
         };
-        let goes = |contents: &Contents| match contents.goes.values().next() {
-            Some(Goes::Part(cut, _)) => cut.bases.iter().cloned().collect(),
+        let expired_ids = |inventory: &BackupInventory| match inventory.expired.values().next() {
+            Some(ExpiredObjects::BeforeCutoff(cutoff, _)) => cutoff.bases.iter().cloned().collect(),
             _ => Vec::new(),
         };
-        let newest = lacks(5);
-        assert_eq!(newest.broken, Some(id(5)));
-        assert!(goes(&newest).is_empty(), "no later intact backup exists yet");
-        assert_eq!(newest.newest.map(|done| done.begun_at), Some(at(4)));
-        let first = lacks(1);
-        assert_eq!(goes(&first), [id(1)]);
-        assert_eq!((first.broken, first.earliest), (None, Some(at(2))));
+        let newest = without_chunk(5);
+        assert_eq!(newest.damaged_backup, Some(id(5)));
+        assert!(expired_ids(&newest).is_empty(), "no later intact backup exists yet");
+        assert_eq!(newest.newest.map(|backup| backup.begun_at), Some(at(4)));
+        let first = without_chunk(1);
+        assert_eq!(expired_ids(&first), [id(1)]);
+        assert_eq!((first.damaged_backup, first.earliest), (None, Some(at(2))));
     }
 }

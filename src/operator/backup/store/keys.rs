@@ -19,17 +19,17 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use kube::api::PostParams;
 
-use super::contents::BackupKeysSeen;
-use crate::common::context::bounded;
+use super::contents::AvailableKeys;
+use crate::common::context::call_api;
 use crate::common::owned_objects::OwnedObjects;
 use crate::store::build;
 
 /// For how many past days the instances receive public keys. An instance whose clock is behind may
 /// need them.
-const SHOWN: i64 = 3;
+const PAST_RECIPIENT_DAYS: i64 = 3;
 
 /// Private keys by their name in the Secret.
-pub type Private = BTreeMap<String, ByteString>;
+pub type PrivateKeys = BTreeMap<String, ByteString>;
 
 /// A store's backup keys, as persisted in their Secret.
 pub struct BackupKeys {
@@ -45,17 +45,17 @@ impl BackupKeys {
     pub async fn ensure(
         owned: &OwnedObjects<'_>,
         store: &PrivacyDataStore,
-        before: &Private,
+        previous: &PrivateKeys,
         now: Timestamp,
     ) -> anyhow::Result<Self> {
         let (api, name) = (owned.secrets(), names::backup_keys(&store.name_any()));
-        let found = bounded("get the backup keys Secret", api.get_opt(&name)).await?;
+        let existing = call_api("get the backup keys Secret", api.get_opt(&name)).await?;
         let mut metadata = build::metadata(store, &name, &[]);
         if let Some(fields) = metadata.as_object_mut() {
             fields.remove("ownerReferences");
         }
-        let new = found.is_none();
-        let mut secret = match found {
+        let is_new = existing.is_none();
+        let mut secret = match existing {
             Some(secret) if !secret.owner_references().is_empty() => {
                 anyhow::bail!(
                     "Secret {name} is owned by another resource and cannot hold the backup keys; use a different store name, or delete \
@@ -70,8 +70,8 @@ impl BackupKeys {
             },
         };
         let data = secret.data.get_or_insert_default();
-        let merged = !new && merge(data, before);
-        let missing = missing(data.keys().map(String::as_str), now);
+        let merged = !is_new && merge(data, previous);
+        let missing = missing_days(data.keys().map(String::as_str), now);
         if missing.is_empty() && !merged {
             return Ok(Self { secret });
         }
@@ -82,45 +82,45 @@ impl BackupKeys {
         }
         let params = PostParams::default();
         // Return only persisted keys, so that nothing is encrypted with a key that could be lost.
-        let secret = match new {
-            true => bounded("save the backup keys Secret", api.create(&params, &secret)).await?,
+        let secret = match is_new {
+            true => call_api("save the backup keys Secret", api.create(&params, &secret)).await?,
             false => {
-                let written = api.replace(&name, &params, &secret);
-                bounded("save the backup keys Secret", written).await?
+                let request = api.replace(&name, &params, &secret);
+                call_api("save the backup keys Secret", request).await?
             }
         };
         Ok(Self { secret })
     }
 
     fn days(&self) -> BTreeSet<&str> {
-        self.all().map(|(day, _)| day).collect()
+        self.private_keys_by_day().map(|(day, _)| day).collect()
     }
 
     /// Returns the identifiers of the keys, which determine what can be restored.
     #[must_use]
-    pub fn seen(&self) -> BackupKeysSeen {
-        let ends = self.secret.data.iter().flatten();
-        let ends = ends.filter_map(|(name, key)| match name.split_once('.') {
-            Some((_, end)) => Some(end.to_owned()),
-            None => Some(key_end(&public(key)?).to_owned()),
+    pub fn available(&self) -> AvailableKeys {
+        let suffixes = self.secret.data.iter().flatten();
+        let suffixes = suffixes.filter_map(|(name, key)| match name.split_once('.') {
+            Some((_, suffix)) => Some(suffix.to_owned()),
+            None => Some(key_end(&public_key(key)?).to_owned()),
         });
-        BackupKeysSeen {
+        AvailableKeys {
             days: self.days().into_iter().map(str::to_owned).collect(),
-            ends: ends.collect(),
-            made: self.made(),
+            suffixes: suffixes.collect(),
+            secret_created_at: self.created_at(),
         }
     }
 
     /// Returns the creation time of the Secret.
     #[must_use]
-    pub fn made(&self) -> Timestamp {
-        let made = self.secret.metadata.creation_timestamp.as_ref();
-        made.map_or(Timestamp::MIN, |at| at.0)
+    pub fn created_at(&self) -> Timestamp {
+        let timestamp = self.secret.metadata.creation_timestamp.as_ref();
+        timestamp.map_or(Timestamp::MIN, |at| at.0)
     }
 
     /// Returns a copy of the private keys, to pass to `ensure` in the next reconcile.
     #[must_use]
-    pub fn private(&self) -> Private {
+    pub fn private_keys(&self) -> PrivateKeys {
         self.secret.data.clone().unwrap_or_default()
     }
 
@@ -128,18 +128,18 @@ impl BackupKeys {
     /// the Secret.
     #[must_use]
     pub fn recipients(&self, now: Timestamp) -> BTreeMap<String, String> {
-        let since = day(retention::days_before(now, SHOWN));
-        let all = self.secret.data.iter().flatten();
-        let shown = all.filter(|(name, _)| day_of_key(name) >= since.as_str());
-        shown
-            .filter_map(|(name, key)| Some((day_of_key(name).to_owned(), public(key)?)))
+        let since = day(retention::days_before(now, PAST_RECIPIENT_DAYS));
+        let entries = self.secret.data.iter().flatten();
+        let recent = entries.filter(|(name, _)| day_of_key(name) >= since.as_str());
+        recent
+            .filter_map(|(name, key)| Some((day_of_key(name).to_owned(), public_key(key)?)))
             .collect()
     }
 
     /// Iterates over the private keys, each with its day.
-    pub fn all(&self) -> impl Iterator<Item = (&str, &[u8])> {
-        let all = self.secret.data.iter().flatten();
-        all.map(|(name, key)| (day_of_key(name), key.0.as_slice()))
+    pub fn private_keys_by_day(&self) -> impl Iterator<Item = (&str, &[u8])> {
+        let entries = self.secret.data.iter().flatten();
+        entries.map(|(name, key)| (day_of_key(name), key.0.as_slice()))
     }
 
     /// Destroys the keys that no object written since `oldest` needs. Returns their days.
@@ -148,40 +148,40 @@ impl BackupKeys {
         owned: &OwnedObjects<'_>,
         oldest: Timestamp,
     ) -> anyhow::Result<Vec<String>> {
-        let gone = retention::expired(self.days().into_iter(), oldest);
-        let gone: Vec<String> = gone.into_iter().map(str::to_owned).collect();
-        if gone.is_empty() {
-            return Ok(gone);
+        let expired_days = retention::expired(self.days().into_iter(), oldest);
+        let expired_days: Vec<String> = expired_days.into_iter().map(str::to_owned).collect();
+        if expired_days.is_empty() {
+            return Ok(expired_days);
         }
         let mut secret = self.secret.clone();
         let data = secret
             .data
             .as_mut()
             .context("the backup keys Secret is empty")?;
-        data.retain(|name, _| !gone.iter().any(|day| day == day_of_key(name)));
+        data.retain(|name, _| !expired_days.iter().any(|day| day == day_of_key(name)));
         let (api, name) = (owned.secrets(), secret.name_any());
         let params = PostParams::default();
-        let written = api.replace(&name, &params, &secret);
-        self.secret = bounded("delete expired backup keys", written).await?;
-        Ok(gone)
+        let request = api.replace(&name, &params, &secret);
+        self.secret = call_api("delete expired backup keys", request).await?;
+        Ok(expired_days)
     }
 }
 
-fn public(private: &ByteString) -> Option<String> {
+fn public_key(private: &ByteString) -> Option<String> {
     public_half(std::str::from_utf8(&private.0).ok()?).ok()
 }
 
 /// Adds the keys of `previous` that `keys` does not hold under any name. Returns whether it added
 /// any.
-fn merge(keys: &mut Private, before: &Private) -> bool {
+fn merge(keys: &mut PrivateKeys, previous: &PrivateKeys) -> bool {
     let mut merged = false;
-    for (name, key) in before {
-        if keys.values().any(|known| known == key) {
+    for (name, key) in previous {
+        if keys.values().any(|existing| existing == key) {
             continue;
         }
-        let other = public(key).map(|public| key_name(day_of_key(name), &public));
+        let unique_name = public_key(key).map(|public| key_name(day_of_key(name), &public));
         let name = match keys.contains_key(name) {
-            true => other,
+            true => unique_name,
             false => Some(name.clone()),
         };
         if let Some(name) = name {
@@ -193,15 +193,15 @@ fn merge(keys: &mut Private, before: &Private) -> bool {
 }
 
 /// Returns which of today and tomorrow have no key.
-fn missing<'a>(known: impl Iterator<Item = &'a str>, now: Timestamp) -> Vec<String> {
-    let known: BTreeSet<&str> = known.map(day_of_key).collect();
+fn missing_days<'a>(existing: impl Iterator<Item = &'a str>, now: Timestamp) -> Vec<String> {
+    let existing: BTreeSet<&str> = existing.map(day_of_key).collect();
     let tomorrow = now
         .checked_add(SignedDuration::from_hours(24))
         .unwrap_or(now);
-    let wanted = [now, tomorrow].map(day);
-    wanted
+    let required = [now, tomorrow].map(day);
+    required
         .into_iter()
-        .filter(|day| !known.contains(day.as_str()))
+        .filter(|day| !existing.contains(day.as_str()))
         .collect()
 }
 
@@ -210,10 +210,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_there_a_day_before_it_is_needed() {
+    fn generates_key_one_day_ahead() {
         let now = "2026-11-30T23:59:59Z".parse().unwrap();
-        assert_eq!(missing([].into_iter(), now), ["2026-11-30", "2026-12-01"]);
-        assert_eq!(missing(["2026-11-30"].into_iter(), now), ["2026-12-01"]);
+        assert_eq!(missing_days([].into_iter(), now), ["2026-11-30", "2026-12-01"]);
+        assert_eq!(missing_days(["2026-11-30"].into_iter(), now), ["2026-12-01"]);
     }
 
     fn key(pair: &KeyPair) -> ByteString {
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn instances_get_public_halves_only() {
+    fn instances_receive_only_public_keys() {
         let pair = KeyPair::new();
         let days = [
             "2026-11-20",
@@ -236,23 +236,23 @@ mod tests {
                 ..Secret::default()
             },
         };
-        let shown = keys.recipients("2026-11-30T12:00:00Z".parse().unwrap());
+        let recipients = keys.recipients("2026-11-30T12:00:00Z".parse().unwrap());
         assert_eq!(
-            shown.keys().collect::<Vec<_>>(),
+            recipients.keys().collect::<Vec<_>>(),
             ["2026-11-27", "2026-12-01"]
         );
-        assert!(shown.values().all(|key| *key == pair.public));
+        assert!(recipients.values().all(|key| *key == pair.public));
         assert_eq!(keys.days().len(), 3);
     }
 
     #[test]
-    fn an_old_secret_over_a_new_one_takes_no_key_away() {
+    fn overwriting_secret_with_old_copy_loses_no_key() {
         let (old, new) = (KeyPair::new(), KeyPair::new());
-        let of = |name: &str, pair: &KeyPair| Private::from([(name.to_owned(), key(pair))]);
+        let single_key = |name: &str, pair: &KeyPair| PrivateKeys::from([(name.to_owned(), key(pair))]);
         // The Secret is replaced by one in the old format, which names keys by day only.
-        let mut keys = of("2026-11-22", &old);
-        assert!(merge(&mut keys, &of("2026-11-22", &new)));
-        assert!(!merge(&mut keys, &of("2026-11-22", &new)), "the key is already merged");
+        let mut keys = single_key("2026-11-22", &old);
+        assert!(merge(&mut keys, &single_key("2026-11-22", &new)));
+        assert!(!merge(&mut keys, &single_key("2026-11-22", &new)), "the key is already merged");
         let name = key_name("2026-11-22", &new.public);
         assert_eq!(keys.get(&name), Some(&key(&new)));
         assert_eq!(keys.get("2026-11-22"), Some(&key(&old)));

@@ -45,15 +45,15 @@ use kube::runtime::controller::{Action, Config};
 use kube::runtime::{Controller, watcher};
 use kube::{Api, ResourceExt};
 
-use super::Error;
-use crate::common::context::{Context, backoff, bounded, logged, words};
-use crate::common::mounted_files::bring_files;
+use super::BackupReconcileError;
+use crate::common::context::{Context, backoff, call_api, with_reconcile_span, format_error};
+use crate::common::mounted_files::refresh_mounted_files;
 use crate::common::owned_objects::{OwnedObjects, is_conflict};
 use crate::common::policy_use::Problem;
-use crate::geography::References;
-use crate::workflow::workflows::Workflows;
-use catalogue::Catalogue;
-use contents::Of;
+use crate::geography::ReferenceCaches;
+use crate::workflow::workflows::WorkflowControllerState;
+use catalogue::BackupCatalog;
+use contents::InventoryParams;
 use domicile_api::conditions::reasons;
 use domicile_api::store_backup::{Backup, BackupStatus, Restore};
 use domicile_api::{PrivacyDataStore, labels, names};
@@ -62,88 +62,88 @@ use domicile_backup::place::{RECIPIENTS, show_recipients};
 use domicile_backup::retention;
 use domicile_ledger::failure::Failure;
 use domicile_rules::schedule::longest_pause;
-use keys::{BackupKeys, Private};
-use report::Part;
+use keys::{BackupKeys, PrivateKeys};
+use report::BackupStatusFields;
 use restore::RestoreProgress;
-use safe::OfWorkflow;
+use safe::WorkflowKeySet;
 use target::BackupTarget;
 
 /// A watched store that may have failed to deserialize.
-type Guarded = DeserializeGuard<PrivacyDataStore>;
+type GuardedStore = DeserializeGuard<PrivacyDataStore>;
 
-const RESYNC: Duration = Duration::from_secs(30);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// Interval between reconciles during a restore.
-const RESTORING: Duration = Duration::from_secs(5);
+const RESTORE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The time that new keys need to reach the instances. A base backup that is requested sooner might
 /// be encrypted with a lost key.
-const KEYS_SETTLE: SignedDuration = SignedDuration::from_secs(25);
+const KEY_PROPAGATION_DELAY: SignedDuration = SignedDuration::from_secs(25);
 /// How long instances retain WAL for a bucket that they are no longer permitted to use. Permission
 /// changes take minutes to propagate, and mistakes take hours to correct. The retained WAL is also
 /// limited to a fraction of the volume.
-const LOG_WAITS: SignedDuration = SignedDuration::from_hours(24);
+const WAL_HOLD_PERIOD: SignedDuration = SignedDuration::from_hours(24);
 /// Timeout for each phase that accesses the bucket: listing, key escrow and pruning.
-const PATIENCE: Duration = Duration::from_secs(300);
+const BUCKET_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The controller's dependencies and caches. The caches are safe to lose.
-pub struct Backups {
+pub struct BackupController {
     ctx: Arc<Context>,
-    references: Arc<References>,
-    workflows: Arc<Workflows>,
-    known: Mutex<HashMap<String, Catalogue>>,
+    references: Arc<ReferenceCaches>,
+    workflows: Arc<WorkflowControllerState>,
+    catalogs: Mutex<HashMap<String, BackupCatalog>>,
     /// Each store's backup keys by `namespace/name`, so that overwriting the key Secret loses no
     /// key.
-    keys: Mutex<HashMap<String, Private>>,
+    keys: Mutex<HashMap<String, PrivateKeys>>,
 }
 
-impl Backups {
+impl BackupController {
     #[must_use]
-    pub fn new(references: Arc<References>, workflows: Arc<Workflows>) -> Self {
+    pub fn new(references: Arc<ReferenceCaches>, workflows: Arc<WorkflowControllerState>) -> Self {
         Self {
             ctx: workflows.ctx.clone(),
             references,
             workflows,
-            known: Mutex::default(),
+            catalogs: Mutex::default(),
             keys: Mutex::default(),
         }
     }
 
     /// Takes a store's catalog out of the cache. The caller puts it back unless the reconcile
     /// fails.
-    fn take(&self, uid: &str) -> Catalogue {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        known.remove(uid).unwrap_or_default()
+    fn take_catalog(&self, uid: &str) -> BackupCatalog {
+        let mut catalogs = self.catalogs.lock().unwrap_or_else(PoisonError::into_inner);
+        catalogs.remove(uid).unwrap_or_default()
     }
 
-    fn keep(&self, uid: &str, catalogue: Catalogue) {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        known.insert(uid.to_owned(), catalogue);
+    fn put_catalog(&self, uid: &str, catalog: BackupCatalog) {
+        let mut catalogs = self.catalogs.lock().unwrap_or_else(PoisonError::into_inner);
+        catalogs.insert(uid.to_owned(), catalog);
     }
 
     /// Returns the keys that the store had in the last reconcile.
-    fn keys_before(&self, owned: &OwnedObjects<'_>) -> Private {
+    fn cached_keys(&self, owned: &OwnedObjects<'_>) -> PrivateKeys {
         let keys = self.keys.lock().unwrap_or_else(PoisonError::into_inner);
-        let place = format!("{}/{}", owned.namespace(), owned.name());
-        keys.get(&place).cloned().unwrap_or_default()
+        let cache_key = format!("{}/{}", owned.namespace(), owned.name());
+        keys.get(&cache_key).cloned().unwrap_or_default()
     }
 
-    fn keep_keys(&self, owned: &OwnedObjects<'_>, now: Private) {
+    fn cache_keys(&self, owned: &OwnedObjects<'_>, private_keys: PrivateKeys) {
         let mut keys = self.keys.lock().unwrap_or_else(PoisonError::into_inner);
-        keys.insert(format!("{}/{}", owned.namespace(), owned.name()), now);
+        keys.insert(format!("{}/{}", owned.namespace(), owned.name()), private_keys);
     }
 
-    fn forget_keys(&self, namespace: &str, name: &str) {
+    fn evict_keys(&self, namespace: &str, name: &str) {
         let mut keys = self.keys.lock().unwrap_or_else(PoisonError::into_inner);
         keys.remove(&format!("{namespace}/{name}"));
     }
 }
 
 /// Runs the controller until the process exits.
-pub async fn run(backups: Arc<Backups>) {
-    let all = Api::<Guarded>::all(backups.ctx.client.clone());
-    Controller::new(all, watcher::Config::default().timeout(60))
+pub async fn run(controller: Arc<BackupController>) {
+    let api = Api::<GuardedStore>::all(controller.ctx.client.clone());
+    Controller::new(api, watcher::Config::default().timeout(60))
         // No concurrency limit: a reconcile spends most of its time waiting for the bucket.
         .with_config(Config::default().debounce(Duration::from_secs(1)))
-        .run(logged("store", reconcile), on_error, backups)
+        .run(with_reconcile_span("store", reconcile), on_error, controller)
         .for_each(|outcome| async move {
             // `on_error` has already logged any failure, and an object that was deleted meanwhile
             // is not an error.
@@ -153,116 +153,116 @@ pub async fn run(backups: Arc<Backups>) {
 }
 
 /// Returns whether this controller has any work to do for the store.
-fn concerned(store: &PrivacyDataStore) -> bool {
-    let known = store.status.as_ref().is_some_and(|s| s.backup.is_some());
+fn needs_reconcile(store: &PrivacyDataStore) -> bool {
+    let has_status = store.status.as_ref().is_some_and(|s| s.backup.is_some());
     let paused = store
         .annotations()
         .get(labels::PAUSE)
         .is_some_and(|v| v == "true");
-    let ends = store.metadata.deletion_timestamp.is_some();
-    let asks = store.spec.backup.is_some() || store.spec.restore.is_some();
-    !paused && !ends && (asks || known)
+    let is_terminating = store.metadata.deletion_timestamp.is_some();
+    let has_spec = store.spec.backup.is_some() || store.spec.restore.is_some();
+    !paused && !is_terminating && (has_spec || has_status)
 }
 
-async fn reconcile(object: Arc<Guarded>, backups: Arc<Backups>) -> Result<Action, Error> {
+async fn reconcile(object: Arc<GuardedStore>, controller: Arc<BackupController>) -> Result<Action, BackupReconcileError> {
     // The store controller reports stores that fail to deserialize.
-    if !object.0.as_ref().is_ok_and(concerned) {
+    if !object.0.as_ref().is_ok_and(needs_reconcile) {
         return Ok(Action::await_change());
     }
     let (name, namespace) = (object.name_any(), object.namespace().unwrap_or_default());
-    let ctx = &backups.ctx;
+    let ctx = &controller.ctx;
     // Bypass the cache: with a stale status, a base backup that was just requested would be
     // requested again.
     let api: Api<PrivacyDataStore> = Api::namespaced(ctx.client.clone(), &namespace);
-    let store = bounded("get the store", api.get_opt(&name)).await?;
-    let Some(store) = store.filter(concerned) else {
-        backups.forget_keys(&namespace, &name);
+    let store = call_api("get the store", api.get_opt(&name)).await?;
+    let Some(store) = store.filter(needs_reconcile) else {
+        controller.evict_keys(&namespace, &name);
         return Ok(Action::await_change());
     };
-    let pause = Box::pin(pass(&backups, &store)).await?;
-    ctx.metrics.count_success(&namespace, &counted(&name));
-    Ok(Action::requeue(pause))
+    let requeue_after = Box::pin(reconcile_backups(&controller, &store)).await?;
+    ctx.metrics.count_success(&namespace, &failure_key(&name));
+    Ok(Action::requeue(requeue_after))
 }
 
 /// Reconciles the backups or the restore of one store. Returns the delay until the next reconcile.
 ///
 /// Bucket failures are reported in the store's status, not returned as errors.
-pub async fn pass(backups: &Backups, store: &PrivacyDataStore) -> anyhow::Result<Duration> {
-    let ctx = &*backups.ctx;
-    let owned = OwnedObjects::of(ctx, store, "store", labels::STORE);
-    let mut part = Part::of(store);
-    let founded = store
+pub async fn reconcile_backups(controller: &BackupController, store: &PrivacyDataStore) -> anyhow::Result<Duration> {
+    let ctx = &*controller.ctx;
+    let owned = OwnedObjects::new(ctx, store, "store", labels::STORE);
+    let mut status_update = BackupStatusFields::from_store(store);
+    let is_initialized = store
         .status
         .as_ref()
         .is_some_and(|s| s.system_identifier.is_some());
     if let Some(restore) = &store.spec.restore {
-        if !founded {
-            begin(backups, &owned, store, restore, &mut part).await?;
-            report::write(ctx, store, &part).await?;
-            return Ok(RESTORING);
+        if !is_initialized {
+            reconcile_restore(controller, &owned, store, restore, &mut status_update).await?;
+            report::write(ctx, store, &status_update).await?;
+            return Ok(RESTORE_POLL_INTERVAL);
         }
-        if part.restored.is_none() {
-            let pods = restore::pods(&owned).await?;
-            if let RestoreProgress::Done(record) = restore::outcome(&pods, Timestamp::now()) {
-                restore::release(&owned, &pods).await;
-                part.restored = Some(*record);
+        if status_update.restored.is_none() {
+            let pods = restore::list_instance_pods(&owned).await?;
+            if let RestoreProgress::Completed(record) = restore::restore_progress(&pods, Timestamp::now()) {
+                restore::allow_eviction(&owned, &pods).await;
+                status_update.restored = Some(*record);
             }
         }
     }
     match &store.spec.backup {
         Some(spec) => {
-            let done = Box::pin(back_up(backups, &owned, store, spec, part.clone())).await;
-            if let Err(error) = done.as_ref()
+            let result = Box::pin(reconcile_enabled_backups(controller, &owned, store, spec, status_update.clone())).await;
+            if let Err(error) = result.as_ref()
                 && !is_conflict(error)
             {
-                part.say(Some(Problem {
+                status_update.set_problem(Some(Problem {
                     reason: reasons::APPLY_FAILED,
-                    message: words(error),
+                    message: format_error(error),
                 }));
-                report::write(ctx, store, &part).await?;
+                report::write(ctx, store, &status_update).await?;
             }
-            done?;
+            result?;
         }
         None => {
-            secret::rest(&owned, store, &names::backup_secret(owned.name()), None).await?;
-            drill::give_up(&owned).await?;
-            backups.forget_keys(owned.namespace(), owned.name());
+            secret::suspend_uploads(&owned, store, &names::backup_secret(owned.name()), None).await?;
+            drill::cancel(&owned).await?;
+            controller.evict_keys(owned.namespace(), owned.name());
             // Existing backups stay in the bucket and can still be restored.
-            let there = part.backup.filter(|known| !known.backups.is_empty());
-            part.backup = there.map(|known| BackupStatus {
+            let with_backups = status_update.backup.filter(|existing| !existing.backups.is_empty());
+            status_update.backup = with_backups.map(|existing| BackupStatus {
                 wanted: None,
                 reason: None,
                 message: None,
-                ..known
+                ..existing
             });
-            report::write(ctx, store, &part).await?;
+            report::write(ctx, store, &status_update).await?;
         }
     }
-    Ok(RESYNC)
+    Ok(RESYNC_INTERVAL)
 }
 
 /// Advances the restore of a store that is not initialized yet.
-async fn begin(
-    backups: &Backups,
+async fn reconcile_restore(
+    controller: &BackupController,
     owned: &OwnedObjects<'_>,
     store: &PrivacyDataStore,
     restore: &Restore,
-    part: &mut Part,
+    status_update: &mut BackupStatusFields,
 ) -> anyhow::Result<()> {
-    let standing = restore::end_another(owned, store, restore).await?;
-    let references = &backups.references;
+    let state = restore::cancel_outdated(owned, store, restore).await?;
+    let references = &controller.references;
     let (namespace, name) = (owned.namespace(), owned.name());
-    let pending = adoption::pending(&backups.workflows, references, namespace, name);
+    let pending = adoption::find_pending_adoption(&controller.workflows, references, namespace, name);
     if let Some(problem) = pending.await? {
-        part.say(Some(problem));
+        status_update.set_problem(Some(problem));
         return Ok(());
     }
     let workflows = references.workflows.state();
-    let prepared = restore::prepare(owned, store, restore, &workflows, &standing);
+    let prepared = restore::prepare(owned, store, restore, &workflows, &state);
     let (reason, message) = match prepared.await? {
         Err(problem) => (problem.reason, problem.message),
-        Ok(()) => match restore::outcome(&standing.pods, Timestamp::now()) {
-            RestoreProgress::Waits => (
+        Ok(()) => match restore::restore_progress(&state.pods, Timestamp::now()) {
+            RestoreProgress::Pending => (
                 reasons::STARTING,
                 format!(
                     "waiting to restore the backup of {} before the store starts",
@@ -270,21 +270,21 @@ async fn begin(
                 ),
             ),
             // While the status has this reason, admission rejects the removal of `spec.restore`.
-            RestoreProgress::Runs(before) => {
-                let before = before.map(|why| format!("; the previous attempt failed: {why}"));
-                let before = before.unwrap_or_default();
+            RestoreProgress::Running(previous_error) => {
+                let previous_error = previous_error.map(|cause| format!("; the previous attempt failed: {cause}"));
+                let previous_error = previous_error.unwrap_or_default();
                 (
                     reasons::RESTORING,
-                    format!("restoring the backup of {}{before}", restore.store),
+                    format!("restoring the backup of {}{previous_error}", restore.store),
                 )
             }
-            RestoreProgress::Failed(why) => (
+            RestoreProgress::Failed(cause) => (
                 reasons::RESTORE_FAILS,
-                format!("failed to restore the backup of {}: {why}", restore.store),
+                format!("failed to restore the backup of {}: {cause}", restore.store),
             ),
-            RestoreProgress::Done(record) => {
-                restore::release(owned, &standing.pods).await;
-                part.restored = Some(*record);
+            RestoreProgress::Completed(record) => {
+                restore::allow_eviction(owned, &state.pods).await;
+                status_update.restored = Some(*record);
                 (
                     reasons::STARTING,
                     "the backup has been restored and PostgreSQL is starting".to_owned(),
@@ -293,167 +293,167 @@ async fn begin(
         },
     };
     let problem = Problem { reason, message };
-    part.say(Some(problem));
+    status_update.set_problem(Some(problem));
     Ok(())
 }
 
 /// Reconciles a store that has backups enabled.
-async fn back_up(
-    backups: &Backups,
+async fn reconcile_enabled_backups(
+    controller: &BackupController,
     owned: &OwnedObjects<'_>,
     store: &PrivacyDataStore,
     spec: &Backup,
-    mut part: Part,
+    mut status_update: BackupStatusFields,
 ) -> anyhow::Result<()> {
     let (ctx, now) = (owned.ctx, Timestamp::now());
-    let target = match target::find(ctx, store, &spec.location_ref.name).await? {
+    let target = match target::resolve(ctx, store, &spec.location_ref.name).await? {
         Ok(target) => target,
         Err(refusal) => {
-            if refusal.withdraw {
-                let until = now.checked_add(LOG_WAITS)?;
+            if refusal.stop_uploads {
+                let until = now.checked_add(WAL_HOLD_PERIOD)?;
                 let secret = names::backup_secret(owned.name());
-                secret::rest(owned, store, &secret, Some(until)).await?;
-                part.backup.get_or_insert_default().wanted = None;
+                secret::suspend_uploads(owned, store, &secret, Some(until)).await?;
+                status_update.backup.get_or_insert_default().wanted = None;
             }
-            drill::follow(owned, None, part.backup.get_or_insert_default()).await?;
-            part.say(Some(refusal.problem));
-            return report::write(ctx, store, &part).await;
+            drill::collect_result(owned, None, status_update.backup.get_or_insert_default()).await?;
+            status_update.set_problem(Some(refusal.problem));
+            return report::write(ctx, store, &status_update).await;
         }
     };
-    let mut keys = BackupKeys::ensure(owned, store, &backups.keys_before(owned), now).await?;
-    backups.keep_keys(owned, keys.private());
-    let workflows = safe::of_workflows(owned, &backups.references.workflows.state()).await?;
+    let mut keys = BackupKeys::ensure(owned, store, &controller.cached_keys(owned), now).await?;
+    controller.cache_keys(owned, keys.private_keys());
+    let workflows = safe::read_workflow_keys(owned, &controller.references.workflows.state()).await?;
     let uid = store.uid().unwrap_or_default();
-    let mut catalogue = backups.take(&uid).of(&target.place);
-    let mut status = part.backup.clone().unwrap_or_default();
+    let mut catalog = controller.take_catalog(&uid).for_folder(&target.folder);
+    let mut status = status_update.backup.clone().unwrap_or_default();
     let annotation = store.annotations().get(labels::BACKUP).map(String::as_str);
     let instances = store.status.as_ref().map_or(&[][..], |s| &s.instances);
 
-    let seen_keys = keys.seen();
-    let question = Of {
+    let available_keys = keys.available();
+    let params = InventoryParams {
         uid: &uid,
-        made: store.creation_timestamp().map(|at| at.0),
+        store_created_at: store.creation_timestamp().map(|at| at.0),
         keep_days: i64::from(spec.keep_days),
-        keys: &seen_keys,
+        keys: &available_keys,
         forget: annotation == Some("forget"),
     };
-    let looked = look(&mut catalogue, &target, &question, &status, now);
-    let looked = tokio::time::timeout(PATIENCE, looked).await;
-    let looked = looked.unwrap_or_else(|_| {
-        let words = format!(
+    let refreshed = refresh_catalog(&mut catalog, &target, &params, &status, now);
+    let refreshed = tokio::time::timeout(BUCKET_TIMEOUT, refreshed).await;
+    let refreshed = refreshed.unwrap_or_else(|_| {
+        let message = format!(
             "timed out after {}s listing the backups in the bucket",
-            PATIENCE.as_secs()
+            BUCKET_TIMEOUT.as_secs()
         );
         Err(Failure::new(
             domicile_ledger::failure::Reason::Timeout,
-            words,
+            message,
         ))
     });
     // Escrow the keys before the instances encrypt anything with them.
     let recipient = spec.recovery_recipient.as_deref();
-    let kept = match looked.is_ok() {
-        true => keep_safe(&mut catalogue, &target, recipient, &keys, &workflows).await,
+    let escrowed = match refreshed.is_ok() {
+        true => escrow_keys(&mut catalog, &target, recipient, &keys, &workflows).await,
         false => Ok(()),
     };
-    tell_instances(owned, store, spec, &target, &keys, &catalogue, now).await?;
-    if let Some(contents) = &catalogue.contents {
-        report::fill(&mut status, contents);
+    update_instance_secret(owned, store, spec, &target, &keys, &catalog, now).await?;
+    if let Some(inventory) = &catalog.inventory {
+        report::fill_from_inventory(&mut status, inventory);
     }
-    if let (Ok(looked), Some(contents)) = (&looked, &catalogue.contents) {
-        let situation = wanted::BackupSituation {
+    if let (Ok(refreshed), Some(inventory)) = (&refreshed, &catalog.inventory) {
+        let inputs = wanted::SchedulingInputs {
             schedule: &spec.schedule,
             instances,
             region: &target.region,
-            current: status.wanted.as_ref().filter(|_| !looked.progress.ended),
-            last_piece: looked.progress.last_piece,
-            newest: contents.newest.as_ref().map(|done| done.begun_at),
-            gap: contents.gap || contents.broken.is_some(),
-            asked: annotation == Some("now"),
+            current: status.wanted.as_ref().filter(|_| !refreshed.progress.completed),
+            last_chunk_at: refreshed.progress.last_chunk_at,
+            newest: inventory.newest.as_ref().map(|backup| backup.begun_at),
+            has_gap: inventory.has_wal_gap || inventory.damaged_backup.is_some(),
+            requested: annotation == Some("now"),
         };
-        let settles = now.duration_since(keys.made()) < KEYS_SETTLE;
-        status.wanted = match contents.unreadable {
-            Some(_) if settles => situation.current.cloned(),
-            _ => wanted::wanted(&situation, now),
+        let keys_propagating = now.duration_since(keys.created_at()) < KEY_PROPAGATION_DELAY;
+        status.wanted = match inventory.undecryptable {
+            Some(_) if keys_propagating => inputs.current.cloned(),
+            _ => wanted::desired_backup(&inputs, now),
         };
     }
     // A restore test that cannot start, for example because of a quota, is reported but does not
     // block backups.
-    let drilled = match &catalogue.contents {
-        Some(contents) if looked.is_ok() => {
-            let of = drill::DrillSituation {
+    let test_started = match &catalog.inventory {
+        Some(inventory) if refreshed.is_ok() => {
+            let test_inputs = drill::RestoreTestInputs {
                 spec: spec.drill.as_ref(),
-                asked: annotation == Some("drill"),
+                requested: annotation == Some("drill"),
                 target: &target,
-                contents,
+                inventory,
             };
-            drill::pass(owned, store, &of, &mut status, now).await
+            drill::reconcile(owned, store, &test_inputs, &mut status, now).await
         }
-        contents => {
-            let followed = drill::follow(owned, contents.as_ref(), &mut status);
-            followed.await.map(|_| false)
+        inventory => {
+            let collected = drill::collect_result(owned, inventory.as_ref(), &mut status);
+            collected.await.map(|_| false)
         }
     };
-    let bucket = match &looked {
+    let bucket_error = match &refreshed {
         Err(failure) => Some(format!(
             "BackupLocation {}: {}",
             spec.location_ref.name, failure.detail
         )),
-        Ok(_) => kept.err().or_else(|| catalogue.untidy.clone()),
+        Ok(_) => escrowed.err().or_else(|| catalog.prune_error.clone()),
     };
-    let begun = match annotation {
+    let annotation_handled = match annotation {
         Some("now") => status.wanted.is_some(),
-        Some("drill") => matches!(drilled, Ok(true)),
+        Some("drill") => matches!(test_started, Ok(true)),
         // Once a decryptable backup exists, the undecryptable ones are discarded and the request is
         // complete.
         Some("forget") => {
-            let contents = catalogue.contents.as_ref();
-            contents.is_some_and(|contents| contents.unreadable.is_none())
+            let inventory = catalog.inventory.as_ref();
+            inventory.is_some_and(|inventory| inventory.undecryptable.is_none())
         }
         _ => false,
     };
-    let seen = trouble::Seen {
+    let health_inputs = trouble::HealthInputs {
         namespace: owned.namespace(),
         store: owned.name(),
         spec,
-        contents: catalogue.contents.as_ref(),
+        inventory: catalog.inventory.as_ref(),
         status: &status,
         instances,
-        bucket: target.trouble.clone().or(bucket.map(bucket_fails)),
-        rules: &target.seen,
+        bucket_problem: target.problem.clone().or(bucket_error.map(bucket_problem)),
+        bucket_config: &target.observed,
     };
-    let problem = trouble::trouble(&seen, now).or_else(|| drilled.err().map(hindered));
-    let note = trouble::note(&seen, now);
-    part.backup = Some(status);
+    let problem = trouble::find_problem(&health_inputs, now).or_else(|| test_started.err().map(restore_test_problem));
+    let note = trouble::warning_message(&health_inputs, now);
+    status_update.backup = Some(status);
     match problem {
-        None => part.note(note),
-        problem => part.say(problem),
+        None => status_update.set_healthy(note),
+        problem => status_update.set_problem(problem),
     }
-    report::write(ctx, store, &part).await?;
-    if let Some(word) = annotation.filter(|_| begun) {
-        owned.remove_annotation(labels::BACKUP, word).await?;
+    report::write(ctx, store, &status_update).await?;
+    if let Some(value) = annotation.filter(|_| annotation_handled) {
+        owned.remove_annotation(labels::BACKUP, value).await?;
     }
-    if looked.is_ok_and(|looked| looked.listed) {
+    if refreshed.is_ok_and(|refreshed| refreshed.fully_listed) {
         // A different bucket may hold backups from the same days, so keep the keys for the whole
         // retention window, regardless of what this bucket contains.
-        let pause = longest_pause(&spec.schedule, now).unwrap_or(1);
-        let promised = i64::from(spec.keep_days) + i64::from(pause);
-        let promised = retention::days_before(now, promised);
-        let tidied = tidy(
+        let interval_days = longest_pause(&spec.schedule, now).unwrap_or(1);
+        let retention_window = i64::from(spec.keep_days) + i64::from(interval_days);
+        let retention_window = retention::days_before(now, retention_window);
+        let pruned = prune_expired(
             owned,
-            &mut catalogue,
+            &mut catalog,
             &target,
             &mut keys,
             &workflows,
-            promised,
+            retention_window,
         );
-        catalogue.untidy = tidied.await;
-        backups.keep_keys(owned, keys.private());
+        catalog.prune_error = pruned.await;
+        controller.cache_keys(owned, keys.private_keys());
     }
-    backups.keep(&uid, catalogue);
+    controller.put_catalog(&uid, catalog);
     Ok(())
 }
 
-fn bucket_fails(message: String) -> Problem {
+fn bucket_problem(message: String) -> Problem {
     Problem {
         reason: reasons::BUCKET_FAILS,
         message,
@@ -462,91 +462,91 @@ fn bucket_fails(message: String) -> Problem {
 
 // Takes the error by value for use with `Option::map`.
 #[allow(clippy::needless_pass_by_value)]
-fn hindered(error: anyhow::Error) -> Problem {
+fn restore_test_problem(error: anyhow::Error) -> Problem {
     Problem {
         reason: reasons::REFUSED,
-        message: format!("failed to run the restore test: {}", words(&error)),
+        message: format!("failed to run the restore test: {}", format_error(&error)),
     }
 }
 
-struct Looked {
-    progress: catalogue::BaseProgress,
+struct RefreshResult {
+    progress: catalogue::BaseBackupProgress,
     /// Whether the whole directory was listed.
-    listed: bool,
+    fully_listed: bool,
 }
 
 /// Reads the progress of the requested base backup, and refreshes the catalog.
-async fn look(
-    catalogue: &mut Catalogue,
+async fn refresh_catalog(
+    catalog: &mut BackupCatalog,
     target: &BackupTarget,
-    question: &Of<'_>,
+    params: &InventoryParams<'_>,
     status: &BackupStatus,
     now: Timestamp,
-) -> Result<Looked, Failure> {
-    let bucket = Bucket::open(&target.place, &target.credentials.access)?;
+) -> Result<RefreshResult, Failure> {
+    let bucket = Bucket::open(&target.folder, &target.credentials.access)?;
     let progress = match &status.wanted {
-        Some(wanted) => {
-            let late = wanted::is_late(wanted, now);
-            catalogue::progress(&bucket, question.uid, wanted, late).await?
+        Some(requested) => {
+            let late = wanted::is_late(requested, now);
+            catalogue::base_backup_progress(&bucket, params.uid, requested, late).await?
         }
-        None => catalogue::BaseProgress::default(),
+        None => catalogue::BaseBackupProgress::default(),
     };
-    let listed = catalogue
-        .refresh(&bucket, question, progress.ended, now)
+    let fully_listed = catalog
+        .refresh(&bucket, params, progress.completed, now)
         .await?;
-    Ok(Looked { progress, listed })
+    Ok(RefreshResult { progress, fully_listed })
 }
 
 /// Uploads the keys to the bucket, encrypted for the recovery recipient.
-async fn keep_safe(
-    catalogue: &mut Catalogue,
+async fn escrow_keys(
+    catalog: &mut BackupCatalog,
     target: &BackupTarget,
     recipient: Option<&str>,
     keys: &BackupKeys,
-    workflows: &[OfWorkflow],
+    workflows: &[WorkflowKeySet],
 ) -> Result<(), String> {
-    let bucket = Bucket::open(&target.place, &target.credentials.access).map_err(|e| e.detail)?;
-    let kept = catalogue.safe.keep(&bucket, recipient, keys, workflows);
-    let kept = tokio::time::timeout(PATIENCE, kept).await;
-    kept.unwrap_or_else(|_| {
+    let bucket = Bucket::open(&target.folder, &target.credentials.access).map_err(|e| e.detail)?;
+    let upload = catalog.key_escrow.upload_missing(&bucket, recipient, keys, workflows);
+    let upload = tokio::time::timeout(BUCKET_TIMEOUT, upload).await;
+    upload.unwrap_or_else(|_| {
         Err(format!(
             "timed out after {}s uploading recovery keys (spec.backup.recoveryRecipient) to bucket \"{}\"; check that the object store \
              is reachable",
-            PATIENCE.as_secs(),
-            target.place.bucket.bucket
+            BUCKET_TIMEOUT.as_secs(),
+            target.folder.bucket.bucket
         ))
     })
 }
 
 /// Writes the bucket configuration and the public keys to the instances' backup Secret.
-async fn tell_instances(
+async fn update_instance_secret(
     owned: &OwnedObjects<'_>,
     store: &PrivacyDataStore,
     spec: &Backup,
     target: &BackupTarget,
     keys: &BackupKeys,
-    catalogue: &Catalogue,
+    catalog: &BackupCatalog,
     now: Timestamp,
 ) -> anyhow::Result<()> {
-    let mut place = target.place.clone();
-    place.store_uid = store.uid().unwrap_or_default();
-    place.tail_seconds = u64::try_from(spec.tail_seconds).unwrap_or(1);
-    let oldest = catalogue.contents.as_ref().and_then(|c| c.oldest_backup);
+    let mut folder = target.folder.clone();
+    folder.store_uid = store.uid().unwrap_or_default();
+    folder.tail_seconds = u64::try_from(spec.tail_seconds).unwrap_or(1);
+    let oldest = catalog.inventory.as_ref().and_then(|c| c.oldest_backup);
     // The health check reports an invalid schedule.
-    let pause = longest_pause(&spec.schedule, now).ok();
-    let keep = u32::try_from(spec.keep_days).unwrap_or(u32::MAX);
-    place.gone_after_days = pause.map(|pause| retention::gone_after_days(keep, pause));
-    place.oldest_day = oldest.map(retention::day);
-    let mut files = secret::files(&place, &target.credentials)?;
+    let interval_days = longest_pause(&spec.schedule, now).ok();
+    let keep_days = u32::try_from(spec.keep_days).unwrap_or(u32::MAX);
+    folder.gone_after_days = interval_days.map(|interval_days| retention::gone_after_days(keep_days, interval_days));
+    folder.oldest_day = oldest.map(retention::day);
+    let mut files = secret::bucket_files(&folder, &target.credentials)?;
     let recipients = show_recipients(&keys.recipients(now));
     files.insert(RECIPIENTS.to_owned(), recipients.into_bytes());
     let secret = names::backup_secret(owned.name());
     let written = secret::put(owned, store, &secret, files).await?;
     if written.changed {
         // Best effort: otherwise the kubelet updates the files at its next sync.
-        if let Ok(pods) = restore::pods(owned).await {
+        if let Ok(pods) = restore::list_instance_pods(owned).await {
             let api: Api<Pod> = Api::namespaced(owned.ctx.client.clone(), owned.namespace());
-            bring_files(&api, &pods, &now.to_string()).await;
+            refresh_mounted_files(&api, &pods, &now.to_string()).await;
         }
     }
     Ok(())
@@ -554,48 +554,48 @@ async fn tell_instances(
 
 /// Deletes expired backups and destroys their keys. Keys that are needed since `window_start` are
 /// always kept. Returns the error message on failure.
-async fn tidy(
+async fn prune_expired(
     owned: &OwnedObjects<'_>,
-    catalogue: &mut Catalogue,
+    catalog: &mut BackupCatalog,
     target: &BackupTarget,
     keys: &mut BackupKeys,
-    workflows: &[OfWorkflow],
-    promised: Timestamp,
+    workflows: &[WorkflowKeySet],
+    window_start: Timestamp,
 ) -> Option<String> {
-    let contents = catalogue.contents.as_ref();
-    let is_ours_alone = contents.is_some_and(|c| c.is_ours_alone);
-    let oldest = contents.and_then(|c| c.oldest_object);
-    let oldest = oldest.map(|oldest| oldest.min(promised));
+    let inventory = catalog.inventory.as_ref();
+    let is_sole_writer = inventory.is_some_and(|c| c.is_sole_writer);
+    let oldest = inventory.and_then(|c| c.oldest_object);
+    let oldest = oldest.map(|oldest| oldest.min(window_start));
     let work = async {
         let bucket =
-            Bucket::open(&target.place, &target.credentials.access).map_err(|e| e.detail)?;
-        let gone = catalogue.tidy(&bucket).await;
+            Bucket::open(&target.folder, &target.credentials.access).map_err(|e| e.detail)?;
+        let deleted = catalog.delete_expired(&bucket).await;
         // Destroy the keys even if the deletion failed. Without the keys, the objects and any
         // copies of them are unreadable.
         if let Some(oldest) = oldest {
-            let days = keys.expire(owned, oldest).await.map_err(|e| words(&e))?;
+            let days = keys.expire(owned, oldest).await.map_err(|e| format_error(&e))?;
             if !days.is_empty() {
                 tracing::info!(store = owned.name(), ?days, "deleted expired backup keys");
             }
         }
         // Another cluster's escrowed keys have the same names. If that cluster is lost, they are
         // the only way to decrypt its backups.
-        if is_ours_alone {
-            let expired = catalogue.safe.expire(&bucket, workflows, oldest);
+        if is_sole_writer {
+            let expired = catalog.key_escrow.expire(&bucket, workflows, oldest);
             expired.await?;
         }
-        let gone = gone.map_err(|e| format!("failed to delete expired backups: {}", e.detail))?;
-        if gone > 0 {
+        let deleted = deleted.map_err(|e| format!("failed to delete expired backups: {}", e.detail))?;
+        if deleted > 0 {
             tracing::info!(
                 store = owned.name(),
-                objects = gone,
+                objects = deleted,
                 "deleted expired backups"
             );
         }
         Ok::<(), String>(())
     };
-    match tokio::time::timeout(PATIENCE, work).await {
-        Ok(done) => done.err(),
+    match tokio::time::timeout(BUCKET_TIMEOUT, work).await {
+        Ok(result) => result.err(),
         // Pruning resumes after the next full listing.
         Err(_) => None,
     }
@@ -603,16 +603,16 @@ async fn tidy(
 
 /// Returns the key for failure counting. The prefix distinguishes it from the store controller's
 /// key.
-fn counted(name: &str) -> String {
+fn failure_key(name: &str) -> String {
     format!("backup/{name}")
 }
 
 // kube's `Controller` passes these arguments by value.
 #[allow(clippy::needless_pass_by_value)]
-fn on_error(object: Arc<Guarded>, error: &Error, backups: Arc<Backups>) -> Action {
+fn on_error(object: Arc<GuardedStore>, error: &BackupReconcileError, controller: Arc<BackupController>) -> Action {
     let (name, namespace) = (object.name_any(), object.namespace().unwrap_or_default());
-    let metrics = &backups.ctx.metrics;
-    let failures = metrics.count_failure(&namespace, &counted(&name));
+    let metrics = &controller.ctx.metrics;
+    let failures = metrics.count_failure(&namespace, &failure_key(&name));
     tracing::warn!(store = %name, %namespace, failures, %error, "failed to reconcile backups");
     Action::requeue(backoff(failures))
 }

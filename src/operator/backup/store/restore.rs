@@ -19,31 +19,31 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::adoption::targets_of;
+use super::adoption::targets_for_store;
 use super::{beside, secret, target};
 use crate::backup::credentials;
-use crate::common::context::{bounded, words};
+use crate::common::context::{call_api, format_error};
 use crate::common::owned_objects::OwnedObjects;
 use crate::common::policy_use::Problem;
-use crate::store::restoring::{CONTAINER, LEFT_ALONE, has_other_keys, keys_secret};
+use crate::store::restoring::{RESTORE_CONTAINER, NO_EVICTION_ANNOTATIONS, has_outdated_keys_secret, keys_secret_name};
 
 /// The key in the restore Secret that holds the name of the `BackupLocation`.
-const LOCATION: &str = "location";
+const LOCATION_KEY: &str = "location";
 
 /// A retry that has run for this long is reported as running, not as failed: it has got past an
 /// immediate failure.
-const GETS_ON: SignedDuration = SignedDuration::from_secs(60);
+const RETRY_STABLE_AFTER: SignedDuration = SignedDuration::from_secs(60);
 
 /// The state of the restore container.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RestoreProgress {
     /// No pod has started the restore yet.
-    Waits,
+    Pending,
     /// Holds the error of the previous attempt, if there was one.
-    Runs(Option<String>),
+    Running(Option<String>),
     /// The last attempt failed with this error, and will be retried.
     Failed(String),
-    Done(Box<RestoreRecord>),
+    Completed(Box<RestoreRecord>),
 }
 
 fn problem(reason: &'static str, message: String) -> Problem {
@@ -51,11 +51,11 @@ fn problem(reason: &'static str, message: String) -> Problem {
 }
 
 /// The objects of a restore at the start of a reconcile.
-pub struct Standing {
+pub struct ObservedRestore {
     /// The restore Secret, which configures the first pod.
-    told: Option<Secret>,
+    secret: Option<Secret>,
     /// Whether the Secret matches `spec.restore`.
-    same: bool,
+    matches_spec: bool,
     /// The pod that runs the restore, if it exists yet.
     pub pods: Vec<Pod>,
 }
@@ -64,61 +64,61 @@ pub struct Standing {
 ///
 /// This must run first. The new restore may have to wait, and in the meantime the store would start
 /// from the outdated one.
-pub async fn end_another(
+pub async fn cancel_outdated(
     owned: &OwnedObjects<'_>,
     store: &PrivacyDataStore,
     restore: &Restore,
-) -> anyhow::Result<Standing> {
+) -> anyhow::Result<ObservedRestore> {
     let name = names::restore_secret(owned.name());
-    let told = bounded("get the restore Secret", owned.secrets().get_opt(&name)).await?;
-    let told = told.filter(|told| {
-        let (labels, owners) = (told.labels(), told.owner_references());
-        owned.must_own("Secret", &name, labels, owners).is_ok()
+    let existing = call_api("get the restore Secret", owned.secrets().get_opt(&name)).await?;
+    let existing = existing.filter(|existing| {
+        let (labels, owners) = (existing.labels(), existing.owner_references());
+        owned.check_ownership("Secret", &name, labels, owners).is_ok()
     });
-    let order = Order::new(
+    let request = Order::new(
         restore,
         (owned.namespace(), owned.name()),
         &store.spec.database,
     );
-    let order = order.ok().map(|order| serde_json::to_vec(&order));
-    let order = order.transpose()?;
-    let differs = |told: &Secret| {
+    let request = request.ok().map(|request| serde_json::to_vec(&request));
+    let request = request.transpose()?;
+    let differs = |existing: &Secret| {
         // Secrets from earlier releases do not record the location.
-        let location = file(told, LOCATION);
-        file(told, ORDER) != order.as_deref()
-            || location.is_some_and(|known| known != restore.location_ref.name.as_bytes())
+        let location = secret_value(existing, LOCATION_KEY);
+        secret_value(existing, ORDER) != request.as_deref()
+            || location.is_some_and(|recorded| recorded != restore.location_ref.name.as_bytes())
     };
-    let same = told.as_ref().is_some_and(|told| !differs(told));
-    let mut pods = pods(owned).await?;
+    let matches_spec = existing.as_ref().is_some_and(|existing| !differs(existing));
+    let mut pods = list_instance_pods(owned).await?;
     // A pod that mounts a different key Secret would wait for it forever.
-    let of_another = |pod: &mut Pod| (told.is_some() && !same) || has_other_keys(pod, restore);
-    for pod in pods.extract_if(.., of_another) {
+    let is_outdated = |pod: &mut Pod| (existing.is_some() && !matches_spec) || has_outdated_keys_secret(pod, restore);
+    for pod in pods.extract_if(.., is_outdated) {
         let resource = ApiResource::erase::<Pod>(&());
         let uid = pod.meta().uid.as_deref().unwrap_or_default();
         owned.delete(&resource, &pod.name_any(), uid).await?;
     }
     // Delete the pods first, so that an interrupted reconcile detects the difference again.
-    if let Some(told) = told.as_ref().filter(|_| !same) {
-        withdraw(owned, store, &name, told).await?;
+    if let Some(existing) = existing.as_ref().filter(|_| !matches_spec) {
+        invalidate_secret(owned, store, &name, existing).await?;
     }
-    Ok(Standing { told, same, pods })
+    Ok(ObservedRestore { secret: existing, matches_spec, pods })
 }
 
 /// Invalidates the restore Secret so that no pod can start from it. The journal entries are kept,
 /// because the source store was their only other holder and may have been deleted.
-async fn withdraw(
+async fn invalidate_secret(
     owned: &OwnedObjects<'_>,
     store: &PrivacyDataStore,
     name: &str,
-    told: &Secret,
+    existing: &Secret,
 ) -> anyhow::Result<()> {
-    let (Some(order), Some(rows)) = (file(told, ORDER), file(told, UNWRITTEN)) else {
+    let (Some(request), Some(rows)) = (secret_value(existing, ORDER), secret_value(existing, UNWRITTEN)) else {
         return secret::remove(owned, name).await;
     };
     // Without the bucket configuration, no restore can start.
-    let left = [(ORDER, order), (UNWRITTEN, rows)];
-    let left = left.map(|(name, bytes)| (name.to_owned(), bytes.to_vec()));
-    secret::put(owned, store, name, left.into()).await?;
+    let remaining = [(ORDER, request), (UNWRITTEN, rows)];
+    let remaining = remaining.map(|(name, bytes)| (name.to_owned(), bytes.to_vec()));
+    secret::put(owned, store, name, remaining.into()).await?;
     Ok(())
 }
 
@@ -131,76 +131,76 @@ pub async fn prepare(
     store: &PrivacyDataStore,
     restore: &Restore,
     workflows: &[Arc<RightsWorkflow>],
-    standing: &Standing,
+    observed: &ObservedRestore,
 ) -> anyhow::Result<Result<(), Problem>> {
     let namespace = owned.namespace();
-    if let Some(missed) = missed_by(store, restore, workflows) {
-        return Ok(Err(missed));
+    if let Some(untargeted) = missing_target_problem(store, restore, workflows) {
+        return Ok(Err(untargeted));
     }
-    let order = match Order::new(restore, (namespace, owned.name()), &store.spec.database) {
-        Ok(order) => order,
-        Err(words) => return Ok(Err(problem(reasons::INVALID, words))),
+    let request = match Order::new(restore, (namespace, owned.name()), &store.spec.database) {
+        Ok(request) => request,
+        Err(message) => return Ok(Err(problem(reasons::INVALID, message))),
     };
-    if let Some(words) = still_to_come(order.moment, Timestamp::now()) {
-        return Ok(Err(problem(reasons::INVALID, words)));
+    if let Some(message) = future_target_error(request.moment, Timestamp::now()) {
+        return Ok(Err(problem(reasons::INVALID, message)));
     }
     let name = &restore.location_ref.name;
     let api: Api<BackupLocation> = Api::namespaced(owned.ctx.client.clone(), namespace);
-    let Some(location) = bounded("get the BackupLocation", api.get_opt(name)).await? else {
-        let words = format!(
+    let Some(location) = call_api("get the BackupLocation", api.get_opt(name)).await? else {
+        let message = format!(
             "BackupLocation {name} does not exist; create it or correct spec.restore.locationRef"
         );
-        return Ok(Err(problem(reasons::LOCATION_NOT_FOUND, words)));
+        return Ok(Err(problem(reasons::LOCATION_NOT_FOUND, message)));
     };
-    let (from, of) = order
+    let (source_namespace, source_store) = request
         .store
         .split_once('/')
-        .unwrap_or((namespace, &order.store));
-    let place = target::place(&location, from, of);
-    let Some((place, s3)) = place.zip(location.spec.s3.as_ref()) else {
-        let words = format!("BackupLocation {name} does not specify a bucket (spec.s3)");
-        return Ok(Err(problem(reasons::INVALID, words)));
+        .unwrap_or((namespace, &request.store));
+    let folder = target::folder_for_store(&location, source_namespace, source_store);
+    let Some((folder, s3)) = folder.zip(location.spec.s3.as_ref()) else {
+        let message = format!("BackupLocation {name} does not specify a bucket (spec.s3)");
+        return Ok(Err(problem(reasons::INVALID, message)));
     };
-    let credentials = match credentials::read(&owned.ctx.client, namespace, s3).await? {
+    let credentials = match credentials::read_credentials(&owned.ctx.client, namespace, s3).await? {
         Ok(credentials) => credentials,
         Err(missing) => return Ok(Err(missing)),
     };
-    let (keys, secrets) = (keys_secret(restore), owned.secrets());
-    let found = bounded(
+    let (keys, secrets) = (keys_secret_name(restore), owned.secrets());
+    let keys_metadata = call_api(
         "get the backup keys Secret",
         secrets.get_metadata_opt(&keys),
     )
     .await?;
-    if found.is_none() {
-        let words = format!(
-            "Secret {keys} does not exist, but the restore needs it to decrypt the backups of store {from}/{of}; correct \
+    if keys_metadata.is_none() {
+        let message = format!(
+            "Secret {keys} does not exist, but the restore needs it to decrypt the backups of store {source_namespace}/{source_store}; correct \
              spec.restore.store, or copy the Secret from the namespace or cluster of the source store"
         );
-        return Ok(Err(problem(reasons::CREDENTIALS_MISSING, words)));
+        return Ok(Err(problem(reasons::CREDENTIALS_MISSING, message)));
     }
-    let mut files = secret::files(&place, &credentials)?;
-    let told = standing.told.as_ref();
-    let earlier = told.and_then(|told| serde_json::from_slice::<Order>(file(told, ORDER)?).ok());
-    let of_same = earlier.is_some_and(|earlier| earlier.store == order.store);
-    let known = told.filter(|_| of_same);
-    let known = known.and_then(|told| Some(file(told, UNWRITTEN)?.to_vec()));
-    let unwritten = match standing.same || (from, of) == (namespace, owned.name()) {
+    let mut files = secret::bucket_files(&folder, &credentials)?;
+    let existing = observed.secret.as_ref();
+    let earlier = existing.and_then(|existing| serde_json::from_slice::<Order>(secret_value(existing, ORDER)?).ok());
+    let same_source = earlier.is_some_and(|earlier| earlier.store == request.store);
+    let saved_entries = existing.filter(|_| same_source);
+    let saved_entries = saved_entries.and_then(|existing| Some(secret_value(existing, UNWRITTEN)?.to_vec()));
+    let unarchived = match observed.matches_spec || (source_namespace, source_store) == (namespace, owned.name()) {
         // Erasures since the Secret was written also ran on this store. A store that is restored
         // under its old name has no source store left to query.
-        true => Ok(known),
+        true => Ok(saved_entries),
         // Keep the saved entries: the source store was their only other holder and may have been
         // deleted.
-        false => match beside::unwritten(&owned.ctx.client, (from, of)).await? {
-            Ok(rows) => Ok(both(known, rows)?),
+        false => match beside::read_unarchived_entries(&owned.ctx.client, (source_namespace, source_store)).await? {
+            Ok(rows) => Ok(merge_journal_entries(saved_entries, rows)?),
             Err(problem) => Err(problem),
         },
     };
-    match unwritten {
+    match unarchived {
         Ok(rows) => files.extend(rows.map(|rows| (UNWRITTEN.to_owned(), rows))),
         Err(problem) => return Ok(Err(problem)),
     }
-    files.insert(ORDER.to_owned(), serde_json::to_vec(&order)?);
-    files.insert(LOCATION.to_owned(), name.clone().into_bytes());
+    files.insert(ORDER.to_owned(), serde_json::to_vec(&request)?);
+    files.insert(LOCATION_KEY.to_owned(), name.clone().into_bytes());
     let secret = names::restore_secret(owned.name());
     secret::put(owned, store, &secret, files).await?;
     Ok(Ok(()))
@@ -208,20 +208,20 @@ pub async fn prepare(
 
 /// Removes the eviction protection from restored pods. If that fails, a pod only stays protected
 /// for longer.
-pub async fn release(owned: &OwnedObjects<'_>, pods: &[Pod]) {
+pub async fn allow_eviction(owned: &OwnedObjects<'_>, pods: &[Pod]) {
     let api: Api<Pod> = Api::namespaced(owned.ctx.client.clone(), owned.namespace());
-    let none = LEFT_ALONE.map(|(name, _)| (name, serde_json::Value::Null));
-    let none = BTreeMap::from(none);
-    let patch = Patch::Merge(json!({ "metadata": { "annotations": none } }));
-    let kept = |pod: &&Pod| {
-        LEFT_ALONE
+    let removals = NO_EVICTION_ANNOTATIONS.map(|(name, _)| (name, serde_json::Value::Null));
+    let removals = BTreeMap::from(removals);
+    let patch = Patch::Merge(json!({ "metadata": { "annotations": removals } }));
+    let is_protected = |pod: &&Pod| {
+        NO_EVICTION_ANNOTATIONS
             .iter()
             .any(|(name, _)| pod.annotations().contains_key(*name))
     };
-    for pod in pods.iter().filter(kept) {
+    for pod in pods.iter().filter(is_protected) {
         let (name, params) = (pod.name_any(), PatchParams::default());
         let patched = api.patch_metadata(&name, &params, &patch);
-        if let Err(error) = bounded(
+        if let Err(error) = call_api(
             "remove the eviction protection annotations from a Pod",
             patched,
         )
@@ -229,7 +229,7 @@ pub async fn release(owned: &OwnedObjects<'_>, pods: &[Pod]) {
         {
             tracing::debug!(
                 pod = name,
-                error = words(&error),
+                error = format_error(&error),
                 "the restored Pod remains protected from eviction"
             );
         }
@@ -237,28 +237,28 @@ pub async fn release(owned: &OwnedObjects<'_>, pods: &[Pod]) {
 }
 
 /// Merges two JSON lists of erasure journal entries, without duplicate IDs.
-fn both(known: Option<Vec<u8>>, rows: Option<Vec<u8>>) -> serde_json::Result<Option<Vec<u8>>> {
-    let (Some(known), Some(rows)) = (&known, &rows) else {
-        return Ok(known.or(rows));
+fn merge_journal_entries(saved: Option<Vec<u8>>, rows: Option<Vec<u8>>) -> serde_json::Result<Option<Vec<u8>>> {
+    let (Some(saved), Some(rows)) = (&saved, &rows) else {
+        return Ok(saved.or(rows));
     };
-    let (mut all, known) = (
+    let (mut merged, saved) = (
         serde_json::from_slice::<Rows>(rows)?,
-        serde_json::from_slice::<Rows>(known)?,
+        serde_json::from_slice::<Rows>(saved)?,
     );
-    let is_new = |row: &Row| all.rows.iter().all(|other| other.id != row.id);
-    let more: Vec<Row> = known.rows.into_iter().filter(is_new).collect();
-    all.rows.extend(more);
-    serde_json::to_vec(&all).map(Some)
+    let is_new = |row: &Row| merged.rows.iter().all(|other| other.id != row.id);
+    let additional: Vec<Row> = saved.rows.into_iter().filter(is_new).collect();
+    merged.rows.extend(additional);
+    serde_json::to_vec(&merged).map(Some)
 }
 
-fn file<'a>(secret: &'a Secret, name: &str) -> Option<&'a [u8]> {
+fn secret_value<'a>(secret: &'a Secret, name: &str) -> Option<&'a [u8]> {
     Some(&secret.data.as_ref()?.get(name)?.0)
 }
 
 /// Returns an error message if the recovery target is in the future. Such a target would restore to
 /// the latest commit, possibly including the change that the user wants to undo.
-fn still_to_come(moment: Moment, now: Timestamp) -> Option<String> {
-    let Moment::Time(at) = moment else {
+fn future_target_error(target: Moment, now: Timestamp) -> Option<String> {
+    let Moment::Time(at) = target else {
         return None;
     };
     (at > now).then(|| {
@@ -271,26 +271,26 @@ fn still_to_come(moment: Moment, now: Timestamp) -> Option<String> {
 }
 
 /// Returns a problem if a workflow targets the source store but no workflow targets the new store.
-fn missed_by(
+fn missing_target_problem(
     store: &PrivacyDataStore,
     restore: &Restore,
     workflows: &[Arc<RightsWorkflow>],
 ) -> Option<Problem> {
     let (namespace, name) = (store.namespace().unwrap_or_default(), store.name_any());
-    let old = restore.store.split_once('/');
-    let (from, old) = old.unwrap_or((&namespace, &restore.store));
-    let erases = |workflow: &RightsWorkflow, place: &str, store: &str| {
-        workflow.namespace().as_deref() == Some(place) && !targets_of(workflow, store).is_empty()
+    let source = restore.store.split_once('/');
+    let (source_namespace, source) = source.unwrap_or((&namespace, &restore.store));
+    let has_target = |workflow: &RightsWorkflow, in_namespace: &str, store: &str| {
+        workflow.namespace().as_deref() == Some(in_namespace) && !targets_for_store(workflow, store).is_empty()
     };
-    if workflows.iter().any(|w| erases(w, &namespace, &name)) {
+    if workflows.iter().any(|w| has_target(w, &namespace, &name)) {
         return None;
     }
-    let mut all = workflows.iter().filter(|w| erases(w, from, old));
-    let workflow = all.next()?.name_any();
+    let mut source_workflows = workflows.iter().filter(|w| has_target(w, source_namespace, source));
+    let workflow = source_workflows.next()?.name_any();
     Some(problem(
         reasons::NOT_A_TARGET,
         format!(
-            "source store {from}/{old} is a target of RightsWorkflow {workflow}, but no workflow runs erasures on the new store. To \
+            "source store {source_namespace}/{source} is a target of RightsWorkflow {workflow}, but no workflow runs erasures on the new store. To \
              let the restore start, add {name} to the targets of a RightsWorkflow in namespace {namespace}"
         ),
     ))
@@ -298,32 +298,32 @@ fn missed_by(
 
 /// Returns the state of the restore container.
 #[must_use]
-pub fn outcome(pods: &[Pod], now: Timestamp) -> RestoreProgress {
-    let said = pods.iter().find_map(|pod| read(pod, CONTAINER));
-    let running = pods.iter().find_map(running);
+pub fn restore_progress(pods: &[Pod], now: Timestamp) -> RestoreProgress {
+    let reported = pods.iter().find_map(|pod| container_result(pod, RESTORE_CONTAINER));
+    let running = pods.iter().find_map(running_state);
     let started = running.and_then(|running| running.started_at.as_ref());
-    let gets_on = started.is_some_and(|at| now.duration_since(at.0) >= GETS_ON);
-    match said {
-        Some(RestoreProgress::Failed(why)) if gets_on => RestoreProgress::Runs(Some(why)),
-        Some(said) => said,
-        None if running.is_some() => RestoreProgress::Runs(None),
-        None => RestoreProgress::Waits,
+    let is_stable = started.is_some_and(|at| now.duration_since(at.0) >= RETRY_STABLE_AFTER);
+    match reported {
+        Some(RestoreProgress::Failed(cause)) if is_stable => RestoreProgress::Running(Some(cause)),
+        Some(reported) => reported,
+        None if running.is_some() => RestoreProgress::Running(None),
+        None => RestoreProgress::Pending,
     }
 }
 
-fn running(pod: &Pod) -> Option<&ContainerStateRunning> {
+fn running_state(pod: &Pod) -> Option<&ContainerStateRunning> {
     let status = pod.status.as_ref()?;
-    let mut all = status.init_container_statuses.iter().flatten();
-    let found = all.find(|c| c.name == CONTAINER)?;
-    found.state.as_ref()?.running.as_ref()
+    let mut statuses = status.init_container_statuses.iter().flatten();
+    let restore_status = statuses.find(|c| c.name == RESTORE_CONTAINER)?;
+    restore_status.state.as_ref()?.running.as_ref()
 }
 
 /// Lists the store's instance pods, except terminating ones. There is at most one until the restore
 /// has completed.
-pub async fn pods(owned: &OwnedObjects<'_>) -> anyhow::Result<Vec<Pod>> {
+pub async fn list_instance_pods(owned: &OwnedObjects<'_>) -> anyhow::Result<Vec<Pod>> {
     let pods: Api<Pod> = Api::namespaced(owned.ctx.client.clone(), owned.namespace());
-    let ours = ListParams::default().labels(&format!("{}={}", labels::STORE, owned.name()));
-    let mut pods = bounded("list the store's Pods", pods.list(&ours))
+    let params = ListParams::default().labels(&format!("{}={}", labels::STORE, owned.name()));
+    let mut pods = call_api("list the store's Pods", pods.list(&params))
         .await?
         .items;
     pods.retain(|pod| pod.meta().deletion_timestamp.is_none());
@@ -333,44 +333,44 @@ pub async fn pods(owned: &OwnedObjects<'_>) -> anyhow::Result<Vec<Pod>> {
 /// Returns the last result of a container or init container. Returns `None` if the pod has no such
 /// container or it has not reported a result.
 #[must_use]
-pub fn read(pod: &Pod, container: &str) -> Option<RestoreProgress> {
+pub fn container_result(pod: &Pod, container: &str) -> Option<RestoreProgress> {
     let status = pod.status.as_ref()?;
-    let all = status.init_container_statuses.iter().flatten();
-    let mut all = all.chain(status.container_statuses.iter().flatten());
-    let found = all.find(|c| c.name == container)?;
-    let ended =
+    let statuses = status.init_container_statuses.iter().flatten();
+    let mut statuses = statuses.chain(status.container_statuses.iter().flatten());
+    let container_status = statuses.find(|c| c.name == container)?;
+    let terminated =
         |state: &Option<ContainerState>| state.as_ref().and_then(|state| state.terminated.clone());
-    let ended = ended(&found.state).or_else(|| ended(&found.last_state))?;
-    understand(&ended)
+    let terminated = terminated(&container_status.state).or_else(|| terminated(&container_status.last_state))?;
+    parse_termination(&terminated)
 }
 
-fn understand(ended: &ContainerStateTerminated) -> Option<RestoreProgress> {
-    let said = ended.message.as_deref().unwrap_or_default().trim();
-    if ended.exit_code == 0 && said.is_empty() {
+fn parse_termination(terminated: &ContainerStateTerminated) -> Option<RestoreProgress> {
+    let message = terminated.message.as_deref().unwrap_or_default().trim();
+    if terminated.exit_code == 0 && message.is_empty() {
         // The volume already had a data directory, so nothing was restored.
         return None;
     }
-    Some(outcome_of(ended, said))
+    Some(parse_termination_message(terminated, message))
 }
 
-fn outcome_of(ended: &ContainerStateTerminated, said: &str) -> RestoreProgress {
-    if ended.exit_code == 0 {
-        return match serde_json::from_str(said) {
-            Ok(record) => RestoreProgress::Done(Box::new(record)),
+fn parse_termination_message(terminated: &ContainerStateTerminated, message: &str) -> RestoreProgress {
+    if terminated.exit_code == 0 {
+        return match serde_json::from_str(message) {
+            Ok(record) => RestoreProgress::Completed(Box::new(record)),
             Err(_) => RestoreProgress::Failed(
                 "the restore container exited without reporting a result".to_owned(),
             ),
         };
     }
-    if said.is_empty() {
-        let reason = ended.reason.as_deref().unwrap_or("no reason reported");
-        let words = format!(
+    if message.is_empty() {
+        let reason = terminated.reason.as_deref().unwrap_or("no reason reported");
+        let error = format!(
             "the restore container exited with code {} ({reason}); check its logs",
-            ended.exit_code
+            terminated.exit_code
         );
-        return RestoreProgress::Failed(words);
+        return RestoreProgress::Failed(error);
     }
-    RestoreProgress::Failed(said.to_owned())
+    RestoreProgress::Failed(message.to_owned())
 }
 
 #[cfg(test)]
@@ -378,17 +378,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_moment_that_is_still_to_come_is_no_moment_of_a_backup() {
+    fn rejects_recovery_target_in_the_future() {
         let now: Timestamp = "2026-11-22T09:41:00Z".parse().unwrap();
         let soon = now + SignedDuration::from_hours(8);
-        let words = still_to_come(Moment::Time(soon), now).unwrap();
-        assert!(words.contains("2026-11-22T09:41:00Z"), "{words}");
-        assert_eq!(still_to_come(Moment::Time(now), now), None);
-        assert_eq!(still_to_come(Moment::Latest, now), None);
+        let message = future_target_error(Moment::Time(soon), now).unwrap();
+        assert!(message.contains("2026-11-22T09:41:00Z"), "{message}");
+        assert_eq!(future_target_error(Moment::Time(now), now), None);
+        assert_eq!(future_target_error(Moment::Latest, now), None);
     }
 
     #[test]
-    fn a_pod_with_the_keys_of_another_store_is_recognized() {
+    fn detects_pod_with_keys_of_another_store() {
         let restore = |store: &str| -> Restore {
             serde_json::from_value(json!({ "locationRef": { "name": "l" }, "store": store }))
                 .unwrap()
@@ -397,13 +397,13 @@ mod tests {
         let pod: Pod =
             serde_json::from_value(json!({ "spec": { "containers": [], "volumes": volumes } }))
                 .unwrap();
-        assert!(has_other_keys(&pod, &restore("od")));
-        assert!(!has_other_keys(&pod, &restore("old")));
-        assert!(!has_other_keys(&Pod::default(), &restore("old")));
+        assert!(has_outdated_keys_secret(&pod, &restore("od")));
+        assert!(!has_outdated_keys_secret(&pod, &restore("old")));
+        assert!(!has_outdated_keys_secret(&Pod::default(), &restore("old")));
     }
 
     #[test]
-    fn a_restore_waits_until_requests_reach_the_new_store() {
+    fn restore_waits_until_new_store_is_a_workflow_target() {
         let store = |name: &str| -> PrivacyDataStore {
             serde_json::from_value(json!({
                 "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore", "metadata": { "name": name, "namespace": "n" },
@@ -427,18 +427,18 @@ mod tests {
             serde_json::from_value(json!({ "locationRef": { "name": "l" }, "store": from }))
                 .unwrap()
         };
-        let missed = |name: &str, from: &str, workflows: &[_]| {
-            missed_by(&store(name), &restore(from), workflows).is_some()
+        let is_blocked = |name: &str, from: &str, workflows: &[_]| {
+            missing_target_problem(&store(name), &restore(from), workflows).is_some()
         };
-        assert!(missed("new", "old", &workflow(&["old"])));
-        assert!(missed("new", "n/old", &workflow(&["old"])));
-        assert!(!missed("new", "old", &workflow(&["old", "new"])));
-        assert!(!missed("old", "old", &workflow(&["old"])));
-        assert!(!missed("new", "old", &workflow(&["another"])));
+        assert!(is_blocked("new", "old", &workflow(&["old"])));
+        assert!(is_blocked("new", "n/old", &workflow(&["old"])));
+        assert!(!is_blocked("new", "old", &workflow(&["old", "new"])));
+        assert!(!is_blocked("old", "old", &workflow(&["old"])));
+        assert!(!is_blocked("new", "old", &workflow(&["another"])));
     }
 
     #[test]
-    fn a_restore_is_under_way_while_its_container_gets_on() {
+    fn reports_retry_as_running_once_it_is_stable() {
         let at = |text: &str| text.parse::<Timestamp>().unwrap();
         let after = |seconds, state: &serde_json::Value, last: &serde_json::Value| {
             let container = json!({
@@ -447,48 +447,48 @@ mod tests {
             let status = json!({ "initContainerStatuses": [container] });
             let pod = serde_json::from_value(json!({ "status": status })).unwrap();
             let now = at("2026-11-22T09:41:00Z") + SignedDuration::from_secs(seconds);
-            outcome(&[pod], now)
+            restore_progress(&[pod], now)
         };
         let (none, failed) = (
             json!({}),
             json!({ "terminated": { "exitCode": 1, "message": "no room" } }),
         );
-        let runs = json!({ "running": { "startedAt": "2026-11-22T09:41:00Z" } });
-        let pulls = json!({ "waiting": { "reason": "ImagePullBackOff" } });
-        let why = || "no room".to_owned();
-        assert_eq!(outcome(&[], Timestamp::now()), RestoreProgress::Waits);
-        assert_eq!(after(0, &pulls, &none), RestoreProgress::Waits);
-        assert_eq!(after(0, &runs, &none), RestoreProgress::Runs(None));
+        let running = json!({ "running": { "startedAt": "2026-11-22T09:41:00Z" } });
+        let pulling = json!({ "waiting": { "reason": "ImagePullBackOff" } });
+        let cause = || "no room".to_owned();
+        assert_eq!(restore_progress(&[], Timestamp::now()), RestoreProgress::Pending);
+        assert_eq!(after(0, &pulling, &none), RestoreProgress::Pending);
+        assert_eq!(after(0, &running, &none), RestoreProgress::Running(None));
         // A retry usually fails in the same way. One that keeps running may follow a node restart.
-        assert_eq!(after(9, &runs, &failed), RestoreProgress::Failed(why()));
+        assert_eq!(after(9, &running, &failed), RestoreProgress::Failed(cause()));
         assert_eq!(
-            after(90, &runs, &failed),
-            RestoreProgress::Runs(Some(why()))
+            after(90, &running, &failed),
+            RestoreProgress::Running(Some(cause()))
         );
-        assert_eq!(after(90, &pulls, &failed), RestoreProgress::Failed(why()));
+        assert_eq!(after(90, &pulling, &failed), RestoreProgress::Failed(cause()));
     }
 
     #[test]
-    fn what_a_container_says_last_counts() {
+    fn reads_last_termination_message() {
         let pod = |state: serde_json::Value, last: serde_json::Value| -> Pod {
             let container = json!({ "name": "restore", "image": "i", "imageID": "i", "ready": false, "restartCount": 1, "state": state, "lastState": last });
             serde_json::from_value(json!({ "status": { "initContainerStatuses": [container] } }))
                 .unwrap()
         };
-        let ended =
-            |code: i32, said: &str| json!({ "terminated": { "exitCode": code, "message": said } });
+        let terminated =
+            |code: i32, message: &str| json!({ "terminated": { "exitCode": code, "message": message } });
         let running = json!({ "running": {} });
-        assert_eq!(read(&pod(running.clone(), json!({})), "restore"), None);
+        assert_eq!(container_result(&pod(running.clone(), json!({})), "restore"), None);
         let failed = RestoreProgress::Failed("no room".into());
         assert_eq!(
-            read(&pod(running, ended(1, "no room\n")), "restore"),
+            container_result(&pod(running, terminated(1, "no room\n")), "restore"),
             Some(failed)
         );
         let record = json!({
             "store": "n/old", "backup": "20261122T020000Z", "lsn": "1/28", "listed": 1, "erased": 1, "left": 0,
             "fetchSeconds": 1, "replaySeconds": 1, "eraseSeconds": 1, "finishedAt": "2026-11-22T02:00:00Z",
         });
-        let done = read(&pod(ended(0, &record.to_string()), json!({})), "restore");
-        assert!(matches!(done, Some(RestoreProgress::Done(record)) if record.listed == 1));
+        let result = container_result(&pod(terminated(0, &record.to_string()), json!({})), "restore");
+        assert!(matches!(result, Some(RestoreProgress::Completed(record)) if record.listed == 1));
     }
 }

@@ -18,109 +18,109 @@ use kube::ResourceExt;
 use sha2::{Digest as _, Sha256};
 
 use super::keys::BackupKeys;
-use crate::common::context::bounded;
+use crate::common::context::call_api;
 use crate::common::owned_objects::OwnedObjects;
-use crate::workflow::keys::{EPOCH, HASH};
-use crate::workflow::lost_keys::word_of;
+use crate::workflow::keys::{DAILY_KEY_PREFIX, HASH_KEY};
+use crate::workflow::lost_keys::current_confirmation_code;
 
 /// The cached state of the escrowed keys in a bucket.
 #[derive(Default)]
-pub struct Safe {
+pub struct KeyEscrow {
     /// The object names of the escrowed keys, or `None` before the first listing.
-    there: Option<BTreeSet<String>>,
+    object_names: Option<BTreeSet<String>>,
     /// The recipient for which the keys were last encrypted.
     recipient: Option<String>,
 }
 
 /// The current contents of a workflow's key Secret.
-pub struct OfWorkflow {
+pub struct WorkflowKeySet {
     name: String,
     /// Identifies the Secret, because the replacement of a lost Secret has different keys.
-    set: String,
+    set_id: String,
     keys: BTreeMap<String, Vec<u8>>,
     /// Whether keys that the workflow needs are missing.
-    lacks: bool,
+    has_lost_keys: bool,
 }
 
-impl OfWorkflow {
+impl WorkflowKeySet {
     /// Returns `None` if the Secret has no hash key, which means that it is still incomplete.
     fn new(workflow: &RightsWorkflow, secret: Secret) -> Option<Self> {
         let keys = secret.data.unwrap_or_default().into_iter();
         let keys: BTreeMap<String, Vec<u8>> = keys.map(|(name, key)| (name, key.0)).collect();
-        let digest = Sha256::digest(keys.get(HASH)?);
-        let set = digest.iter().take(4).map(|byte| format!("{byte:02x}"));
+        let digest = Sha256::digest(keys.get(HASH_KEY)?);
+        let set_id = digest.iter().take(4).map(|byte| format!("{byte:02x}"));
         Some(Self {
             name: workflow.name_any(),
-            set: set.collect(),
+            set_id: set_id.collect(),
             keys,
-            lacks: word_of(workflow).is_some(),
+            has_lost_keys: current_confirmation_code(workflow).is_some(),
         })
     }
 }
 
 /// Reads the keys of the workflows whose ledger is in the store.
-pub async fn of_workflows(
+pub async fn read_workflow_keys(
     owned: &OwnedObjects<'_>,
     workflows: &[std::sync::Arc<RightsWorkflow>],
-) -> anyhow::Result<Vec<OfWorkflow>> {
-    let mut all = Vec::new();
+) -> anyhow::Result<Vec<WorkflowKeySet>> {
+    let mut key_sets = Vec::new();
     for workflow in workflows {
-        let here = workflow.namespace().as_deref() == Some(owned.namespace());
+        let same_namespace = workflow.namespace().as_deref() == Some(owned.namespace());
         // The keys of a shadow workflow are deleted with it and need no escrow.
-        if !here || workflow.spec.ledger_ref.name != owned.name() || workflow.is_twin() {
+        if !same_namespace || workflow.spec.ledger_ref.name != owned.name() || workflow.is_twin() {
             continue;
         }
         let name = names::rights::keys(&workflow.name_any());
         let secrets = owned.secrets();
-        let found = bounded("get the workflow's keys Secret", secrets.get_opt(&name)).await?;
-        all.extend(found.and_then(|secret| OfWorkflow::new(workflow, secret)));
+        let existing = call_api("get the workflow's keys Secret", secrets.get_opt(&name)).await?;
+        key_sets.extend(existing.and_then(|secret| WorkflowKeySet::new(workflow, secret)));
     }
-    Ok(all)
+    Ok(key_sets)
 }
 
-impl Safe {
+impl KeyEscrow {
     /// Replaces the cached object names with those of a full listing.
-    pub fn found(&mut self, names: BTreeSet<String>) {
-        self.there = Some(names);
+    pub fn set_listed(&mut self, names: BTreeSet<String>) {
+        self.object_names = Some(names);
     }
 
     /// Uploads every key that is not yet escrowed for `recipient`.
     ///
     /// Returns an error message if the recipient is invalid or a bucket request fails.
-    pub async fn keep(
+    pub async fn upload_missing(
         &mut self,
         bucket: &Bucket,
         recipient: Option<&str>,
         keys: &BackupKeys,
-        workflows: &[OfWorkflow],
+        workflows: &[WorkflowKeySet],
     ) -> Result<(), String> {
         let Some(recipient) = recipient else {
             self.recipient = None;
             return Ok(());
         };
-        if self.there.is_none() {
-            let mut there = BTreeSet::new();
-            for under in [KEYS, WORKFLOW_KEYS] {
-                let found = bucket.list(under, "").await;
-                let found =
-                    found.map_err(|e| format!("failed to list recovery keys: {}", e.detail))?;
-                there.extend(found.into_iter().map(|object| object.name));
+        if self.object_names.is_none() {
+            let mut escrowed = BTreeSet::new();
+            for prefix in [KEYS, WORKFLOW_KEYS] {
+                let listed = bucket.list(prefix, "").await;
+                let listed =
+                    listed.map_err(|e| format!("failed to list recovery keys: {}", e.detail))?;
+                escrowed.extend(listed.into_iter().map(|object| object.name));
             }
-            self.there = Some(there);
+            self.object_names = Some(escrowed);
         }
-        let there = self.there.get_or_insert_default();
+        let escrowed = self.object_names.get_or_insert_default();
         // Existing objects may be encrypted for a different recipient.
-        let same = self.recipient.as_deref() == Some(recipient);
-        let wanted = of_backups(keys)?.into_iter().chain(of_all(workflows));
-        for (name, key) in wanted {
-            if same && there.contains(&name) {
+        let same_recipient = self.recipient.as_deref() == Some(recipient);
+        let desired = backup_key_objects(keys)?.into_iter().chain(workflow_key_objects(workflows));
+        for (name, key) in desired {
+            if same_recipient && escrowed.contains(&name) {
                 continue;
             }
-            let sealed = seal(recipient, key)
-                .map_err(|why| format!("spec.backup.recoveryRecipient: {why}"))?;
-            let uploaded = bucket.put(&name, sealed).await;
+            let encrypted = seal(recipient, key)
+                .map_err(|error| format!("spec.backup.recoveryRecipient: {error}"))?;
+            let uploaded = bucket.put(&name, encrypted).await;
             uploaded.map_err(|e| format!("failed to upload recovery keys: {}", e.detail))?;
-            there.insert(name);
+            escrowed.insert(name);
         }
         self.recipient = Some(recipient.to_owned());
         Ok(())
@@ -131,74 +131,74 @@ impl Safe {
     pub async fn expire(
         &mut self,
         bucket: &Bucket,
-        workflows: &[OfWorkflow],
+        workflows: &[WorkflowKeySet],
         oldest: Option<Timestamp>,
     ) -> Result<(), String> {
-        let Some(there) = &mut self.there else {
+        let Some(escrowed) = &mut self.object_names else {
             return Ok(());
         };
-        let gone = expired(there, workflows, oldest);
-        if !gone.is_empty() {
-            let deleted = bucket.delete(&gone).await;
+        let expired_names = expired_objects(escrowed, workflows, oldest);
+        if !expired_names.is_empty() {
+            let deleted = bucket.delete(&expired_names).await;
             deleted.map_err(|e| format!("failed to delete expired recovery keys: {}", e.detail))?;
-            there.retain(|name| !gone.contains(name));
+            escrowed.retain(|name| !expired_names.contains(name));
         }
         Ok(())
     }
 }
 
-fn of_backups(keys: &BackupKeys) -> Result<BTreeMap<String, &[u8]>, String> {
-    let mut all = BTreeMap::new();
-    for (day, private) in keys.all() {
+fn backup_key_objects(keys: &BackupKeys) -> Result<BTreeMap<String, &[u8]>, String> {
+    let mut objects = BTreeMap::new();
+    for (day, private) in keys.private_keys_by_day() {
         let text = std::str::from_utf8(private).map_err(|e| e.to_string())?;
-        all.insert(layout::key(day, &public_half(text)?), private);
+        objects.insert(layout::key(day, &public_half(text)?), private);
     }
-    Ok(all)
+    Ok(objects)
 }
 
-fn of_all(workflows: &[OfWorkflow]) -> impl Iterator<Item = (String, &[u8])> {
-    workflows.iter().flat_map(|of| {
-        let all = of.keys.iter();
-        all.map(|(name, key)| {
-            let name = layout::workflow_key(&of.name, &of.set, name);
+fn workflow_key_objects(workflows: &[WorkflowKeySet]) -> impl Iterator<Item = (String, &[u8])> {
+    workflows.iter().flat_map(|key_set| {
+        let entries = key_set.keys.iter();
+        entries.map(|(name, key)| {
+            let name = layout::workflow_key(&key_set.name, &key_set.set_id, name);
             (name, key.as_slice())
         })
     })
 }
 
-fn expired(
-    there: &BTreeSet<String>,
-    workflows: &[OfWorkflow],
+fn expired_objects(
+    escrowed: &BTreeSet<String>,
+    workflows: &[WorkflowKeySet],
     oldest: Option<Timestamp>,
 ) -> Vec<String> {
-    let days = there.iter().filter_map(|name| layout::key_day(name));
+    let days = escrowed.iter().filter_map(|name| layout::key_day(name));
     let days: BTreeSet<&str> = days.collect();
     let days = oldest.map(|oldest| retention::expired(days.into_iter(), oldest));
     let days: BTreeSet<&str> = days.into_iter().flatten().collect();
     let first = oldest.map(retention::day);
-    let goes = |name: &&String| {
+    let is_expired = |name: &&String| {
         if let Some(day) = layout::key_day(name) {
             return days.contains(day);
         }
         let Some((workflow, set, key)) = layout::workflow_key_parts(name) else {
             return false;
         };
-        let Some(day) = key.strip_prefix(EPOCH) else {
+        let Some(day) = key.strip_prefix(DAILY_KEY_PREFIX) else {
             return false;
         };
         match workflows
             .iter()
-            .find(|of| of.name == workflow && of.set == set)
+            .find(|key_set| key_set.name == workflow && key_set.set_id == set)
         {
             // The workflow destroyed the key, so no copy may reveal the data subjects of that day's
             // requests.
-            Some(of) => !of.lacks && !of.keys.contains_key(key),
+            Some(key_set) => !key_set.has_lost_keys && !key_set.keys.contains_key(key),
             // The Secret or the workflow was lost. Keep the key while a backup may contain requests
             // of that day.
             None => first.as_deref().is_some_and(|first| day < first),
         }
     };
-    there.iter().filter(goes).cloned().collect()
+    escrowed.iter().filter(is_expired).cloned().collect()
 }
 
 #[cfg(test)]
@@ -206,18 +206,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_goes_when_it_was_destroyed_and_not_when_it_was_lost() {
-        let of = |set: &str, lacks: bool| OfWorkflow {
+    fn expires_destroyed_keys_but_keeps_lost_ones() {
+        let key_set = |set: &str, has_lost_keys: bool| WorkflowKeySet {
             name: "readers".into(),
-            set: set.into(),
-            keys: [(HASH, 1), ("epoch-2026-11-22", 2)]
+            set_id: set.into(),
+            keys: [(HASH_KEY, 1), ("epoch-2026-11-22", 2)]
                 .map(|(name, key)| (name.to_owned(), vec![key]))
                 .into(),
-            lacks,
+            has_lost_keys,
         };
         let name = |key: &str| layout::workflow_key("readers", "a", key);
-        let there: BTreeSet<String> = [
-            name(HASH),
+        let escrowed: BTreeSet<String> = [
+            name(HASH_KEY),
             name("epoch-2026-11-20"),
             name("epoch-2026-11-22"),
             "keys/2026-11-18.x.age".to_owned(),
@@ -226,12 +226,12 @@ mod tests {
         ]
         .into();
         let oldest = Some("2026-11-20T01:00:00Z".parse().unwrap());
-        let gone = |workflows: &[OfWorkflow], oldest| expired(&there, workflows, oldest);
-        assert_eq!(gone(&[of("a", false)], None), [name("epoch-2026-11-20")]);
-        assert!(gone(&[of("a", true)], None).is_empty(), "some are lost");
-        assert!(gone(&[of("b", false)], None).is_empty(), "all were lost");
-        assert_eq!(gone(&[], oldest), ["keys/2026-11-18.x.age"]);
+        let expired_for = |workflows: &[WorkflowKeySet], oldest| expired_objects(&escrowed, workflows, oldest);
+        assert_eq!(expired_for(&[key_set("a", false)], None), [name("epoch-2026-11-20")]);
+        assert!(expired_for(&[key_set("a", true)], None).is_empty(), "some are lost");
+        assert!(expired_for(&[key_set("b", false)], None).is_empty(), "all were lost");
+        assert_eq!(expired_for(&[], oldest), ["keys/2026-11-18.x.age"]);
         let later = Some("2026-11-21T01:00:00Z".parse().unwrap());
-        assert!(gone(&[], later).contains(&name("epoch-2026-11-20")));
+        assert!(expired_for(&[], later).contains(&name("epoch-2026-11-20")));
     }
 }

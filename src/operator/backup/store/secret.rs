@@ -12,19 +12,19 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use kube::api::ApiResource;
 
-use crate::backup::credentials::Credentials;
-use crate::common::context::bounded;
-use crate::common::owned_objects::{OwnedObjects, WrittenSecret};
+use crate::backup::credentials::ResolvedCredentials;
+use crate::common::context::call_api;
+use crate::common::owned_objects::{OwnedObjects, SecretWriteResult};
 use crate::store::build;
 
 /// The contents of a Secret, by file name.
-pub type Files = BTreeMap<String, Vec<u8>>;
+pub type SecretFiles = BTreeMap<String, Vec<u8>>;
 
 /// Returns the files with the bucket configuration and credentials.
-pub fn files(place: &BackupFolder, credentials: &Credentials) -> anyhow::Result<Files> {
+pub fn bucket_files(folder: &BackupFolder, credentials: &ResolvedCredentials) -> anyhow::Result<SecretFiles> {
     let access = &credentials.access;
-    let mut files = Files::from([
-        (PLACE.to_owned(), serde_json::to_vec(place)?),
+    let mut files = SecretFiles::from([
+        (PLACE.to_owned(), serde_json::to_vec(folder)?),
         (
             files::ACCESS_KEY_ID.to_owned(),
             access.key_id.clone().into(),
@@ -43,8 +43,8 @@ pub async fn put(
     owned: &OwnedObjects<'_>,
     store: &PrivacyDataStore,
     name: &str,
-    files: Files,
-) -> anyhow::Result<WrittenSecret> {
+    files: SecretFiles,
+) -> anyhow::Result<SecretWriteResult> {
     let metadata = build::metadata(store, name, &[]);
     owned.put_secret(metadata, files).await
 }
@@ -54,43 +54,43 @@ pub async fn put(
 /// Existing backups can still be restored, so the Secret keeps what is needed to continue the
 /// erasure journal. Instances retain WAL until `hold_wal_until`, in case the bucket is permitted
 /// again.
-pub async fn rest(
+pub async fn suspend_uploads(
     owned: &OwnedObjects<'_>,
     store: &PrivacyDataStore,
     name: &str,
-    hold_log: Option<Timestamp>,
+    hold_wal_until: Option<Timestamp>,
 ) -> anyhow::Result<()> {
-    let found = bounded("get the backup Secret", owned.secrets().get_opt(name)).await?;
-    let Some(found) = found else {
+    let existing = call_api("get the backup Secret", owned.secrets().get_opt(name)).await?;
+    let Some(existing) = existing else {
         return Ok(());
     };
-    let files = found.data.unwrap_or_default();
+    let files = existing.data.unwrap_or_default();
     let files = files.into_iter().map(|(name, bytes)| (name, bytes.0));
-    let Some(resting) = Resting::of(&files.collect(), hold_log) else {
+    let Some(suspended) = Resting::of(&files.collect(), hold_wal_until) else {
         return remove(owned, name).await;
     };
-    let files = Files::from([(RESTING.to_owned(), serde_json::to_vec(&resting)?)]);
+    let files = SecretFiles::from([(RESTING.to_owned(), serde_json::to_vec(&suspended)?)]);
     put(owned, store, name, files).await?;
     Ok(())
 }
 
 /// Deletes a Secret if it exists and belongs to this store.
 pub async fn remove(owned: &OwnedObjects<'_>, name: &str) -> anyhow::Result<()> {
-    let found = bounded(
+    let existing = call_api(
         "get the Secret to delete",
         owned.secrets().get_metadata_opt(name),
     )
     .await?;
-    let Some(found) = found else {
+    let Some(existing) = existing else {
         return Ok(());
     };
     if owned
-        .must_own("Secret", name, found.labels(), found.owner_references())
+        .check_ownership("Secret", name, existing.labels(), existing.owner_references())
         .is_err()
     {
         return Ok(());
     }
-    let uid = found.uid().unwrap_or_default();
+    let uid = existing.uid().unwrap_or_default();
     owned
         .delete(&ApiResource::erase::<Secret>(&()), name, &uid)
         .await

@@ -10,7 +10,7 @@ use jiff::Timestamp;
 
 /// A range of recovery targets, including both ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Span {
+pub struct RestorableSpan {
     /// The earliest recovery target.
     pub from: Timestamp,
     /// The latest recovery target.
@@ -18,32 +18,32 @@ pub struct Span {
 }
 
 /// Returns the ranges that the base backups of one lineage can restore, the earliest first.
-pub(super) fn restorable_spans(wal: &Extent, backups: &[&Done]) -> Vec<Span> {
+pub(super) fn restorable_spans(wal: &Extent, backups: &[&Done]) -> Vec<RestorableSpan> {
     let mut backups = backups.to_vec();
-    backups.sort_by_key(|done| done.end);
-    let mut all: Vec<(Lsn, Span)> = Vec::new();
-    for done in backups {
-        let Some((end, uploaded)) = wal.reach(done.start).filter(|(at, _)| *at >= done.end) else {
+    backups.sort_by_key(|backup| backup.end);
+    let mut spans: Vec<(Lsn, RestorableSpan)> = Vec::new();
+    for backup in backups {
+        let Some((end, uploaded_at)) = wal.reach(backup.start).filter(|(at, _)| *at >= backup.end) else {
             continue;
         };
-        let from = done.finished_at;
+        let from = backup.finished_at;
         // Commits from before a backup began precede its end LSN. `finished_at` is no such bound: it includes the wait for the archiver.
-        let to = match wal.gap(done.start) {
-            Some(_) => done.begun_at,
-            None => uploaded.max(from),
+        let to = match wal.gap(backup.start) {
+            Some(_) => backup.begun_at,
+            None => uploaded_at.max(from),
         };
-        match all.last_mut() {
-            Some((known, span)) if *known == end => span.to = span.to.max(to),
-            _ => all.push((
+        match spans.last_mut() {
+            Some((span_end, span)) if *span_end == end => span.to = span.to.max(to),
+            _ => spans.push((
                 end,
-                Span {
+                RestorableSpan {
                     from,
                     to: to.max(from),
                 },
             )),
         }
     }
-    all.into_iter().map(|(_, span)| span).collect()
+    spans.into_iter().map(|(_, span)| span).collect()
 }
 
 #[cfg(test)]
@@ -59,19 +59,19 @@ mod tests {
         Timestamp::from_second(hour * 3600).unwrap()
     }
 
-    fn span(from: i64, to: i64) -> Span {
-        Span {
+    fn span(from: i64, to: i64) -> RestorableSpan {
+        RestorableSpan {
             from: at(from),
             to: at(to),
         }
     }
 
     /// A base backup within one segment, which takes an hour.
-    fn backup(segment: u64, begun: i64) -> Done {
+    fn backup(segment: u64, start_hour: i64) -> Done {
         Done {
             id: segment.to_string(),
-            begun_at: at(begun),
-            finished_at: at(begun + 1),
+            begun_at: at(start_hour),
+            finished_at: at(start_hour + 1),
             start: segment * SEGMENT_BYTES,
             end: segment * SEGMENT_BYTES + 1,
             pieces: 1,
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_before_a_hole_ends_where_its_last_base_backup_began() {
+    fn range_before_gap_ends_at_start_of_last_base_backup() {
         let (first, second) = (backup(1, 1), backup(3, 10));
         let spans = |wal: Extent| restorable_spans(&wal, &[&second, &first]);
         assert_eq!(spans(archive(6, None)), [span(2, 20)]);
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_base_backup_after_a_hole_starts_a_new_range() {
+    fn base_backup_after_gap_starts_new_range() {
         let (before, after) = (backup(1, 1), backup(50, 15));
         assert_eq!(
             restorable_spans(&archive(100, Some(5)), &[&before, &after]),

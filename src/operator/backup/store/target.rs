@@ -16,115 +16,115 @@ use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{Api, ResourceExt};
 
-use crate::backup::credentials::{self, Credentials};
+use crate::backup::credentials::{self, ResolvedCredentials};
 use crate::backup::location::look;
-use crate::common::context::{Context, bounded};
-use crate::common::policy_use::{Problem, Subject};
+use crate::common::context::{Context, call_api};
+use crate::common::policy_use::{Problem, PolicyUsage};
 
 /// A bucket that is permitted to hold a store's backups.
 #[derive(Clone, Debug)]
 pub struct BackupTarget {
     /// The store's directory in the bucket.
-    pub place: BackupFolder,
-    pub credentials: Credentials,
+    pub folder: BackupFolder,
+    pub credentials: ResolvedCredentials,
     /// The bucket's Region.
     pub region: String,
     /// Why the bucket is currently unusable, if it is.
-    pub trouble: Option<Problem>,
+    pub problem: Option<Problem>,
     /// The observed bucket configuration.
-    pub seen: BucketSeen,
+    pub observed: BucketSeen,
 }
 
 /// The reason why a store has no usable backup target.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BucketRefusal {
+pub struct TargetRejection {
     pub problem: Problem,
     /// Whether the instances must stop uploading. If not, the problem is transient and they keep
     /// their current configuration.
-    pub withdraw: bool,
+    pub stop_uploads: bool,
 }
 
 /// Resolves the `BackupLocation` `name` for the store. The outer error is a Kubernetes API failure.
-pub async fn find(
+pub async fn resolve(
     ctx: &Context,
     store: &PrivacyDataStore,
     name: &str,
-) -> anyhow::Result<Result<BackupTarget, BucketRefusal>> {
+) -> anyhow::Result<Result<BackupTarget, TargetRejection>> {
     let namespace = store.namespace().unwrap_or_default();
     let locations: Api<BackupLocation> = Api::namespaced(ctx.client.clone(), &namespace);
-    let location = bounded("get the BackupLocation", locations.get_opt(name)).await?;
+    let location = call_api("get the BackupLocation", locations.get_opt(name)).await?;
     let namespaces: Api<Namespace> = Api::all(ctx.client.clone());
-    let labels = bounded("get the namespace", namespaces.get_opt(&namespace)).await?;
+    let labels = call_api("get the namespace", namespaces.get_opt(&namespace)).await?;
     let labels = labels.map(|n| n.labels().clone()).unwrap_or_default();
-    let location = match judge(location.as_ref(), name, |region| {
-        permitted(ctx, store, &namespace, &labels, region)
+    let location = match validate_location(location.as_ref(), name, |region| {
+        check_region_permitted(ctx, store, &namespace, &labels, region)
     }) {
         Ok(location) => location,
-        Err(refusal) => return Ok(Err(refusal)),
+        Err(rejection) => return Ok(Err(rejection)),
     };
-    let Some(place) = place(location, &namespace, &store.name_any()) else {
-        return Ok(Err(passes(
+    let Some(folder) = folder_for_store(location, &namespace, &store.name_any()) else {
+        return Ok(Err(transient_rejection(
             reasons::INVALID,
             format!("BackupLocation {name} does not specify a bucket (spec.s3)"),
         )));
     };
     let Some(s3) = &location.spec.s3 else {
-        return Ok(Err(passes(
+        return Ok(Err(transient_rejection(
             reasons::INVALID,
             format!("BackupLocation {name} does not specify a bucket (spec.s3)"),
         )));
     };
-    let credentials = match credentials::read(&ctx.client, &namespace, s3).await? {
+    let credentials = match credentials::read_credentials(&ctx.client, &namespace, s3).await? {
         Ok(credentials) => credentials,
         Err(problem) => {
-            let words = format!("BackupLocation {name}: {}", problem.message);
-            return Ok(Err(passes(problem.reason, words)));
+            let message = format!("BackupLocation {name}: {}", problem.message);
+            return Ok(Err(transient_rejection(problem.reason, message)));
         }
     };
     let status = location.status.as_ref();
-    let mut told = status.iter().flat_map(|status| &status.conditions);
-    let unready = told.find(|c| c.type_ == conditions::READY && c.status == "False");
+    let mut condition_list = status.iter().flat_map(|status| &status.conditions);
+    let not_ready = condition_list.find(|c| c.type_ == conditions::READY && c.status == "False");
     Ok(Ok(BackupTarget {
-        place,
+        folder,
         credentials,
         region: location.spec.region.clone(),
-        trouble: unready.map(|told| Problem {
+        problem: not_ready.map(|condition_list| Problem {
             reason: reasons::BUCKET_FAILS,
-            message: format!("BackupLocation {name}: {}", told.message),
+            message: format!("BackupLocation {name}: {}", condition_list.message),
         }),
-        seen: status.and_then(|s| s.seen.clone()).unwrap_or_default(),
+        observed: status.and_then(|s| s.seen.clone()).unwrap_or_default(),
     }))
 }
 
 /// Returns a store's directory in a location's bucket.
 #[must_use]
-pub fn place(location: &BackupLocation, namespace: &str, store: &str) -> Option<BackupFolder> {
-    look::place(location, &store_folder(None, namespace, store))
+pub fn folder_for_store(location: &BackupLocation, namespace: &str, store: &str) -> Option<BackupFolder> {
+    look::location_folder(location, &store_folder(None, namespace, store))
 }
 
-fn passes(reason: &'static str, message: String) -> BucketRefusal {
-    BucketRefusal {
+fn transient_rejection(reason: &'static str, message: String) -> TargetRejection {
+    TargetRejection {
         problem: Problem { reason, message },
-        withdraw: false,
+        stop_uploads: false,
     }
 }
 
 /// Checks that the store's residency policy permits backups in `region`.
-fn permitted(
+fn check_region_permitted(
     ctx: &Context,
     store: &PrivacyDataStore,
     namespace: &str,
     labels: &BTreeMap<String, String>,
     region: &str,
-) -> Result<(), BucketRefusal> {
+) -> Result<(), TargetRejection> {
     let policies = ctx.policies.state();
     let find = |name: &str| policies.iter().find(|p| p.name_any() == name);
     let name = &store.spec.residency_policy_ref.name;
     let regions = ctx.regions.state();
-    let subject = Subject {
+    let binding = PolicyUsage {
         policy_name: name,
         policy: find(name).map(AsRef::as_ref),
-        ceiling: labels
+        namespace_policy: labels
             .get(labels::RESIDENCY)
             .and_then(|name| find(name))
             .map(AsRef::as_ref),
@@ -133,31 +133,31 @@ fn permitted(
         regions: &regions,
     };
     // A missing policy may reappear shortly, and the instances also keep running without it.
-    let law = subject.law();
-    let law = law.map_err(|problem| passes(problem.reason, problem.message))?;
-    law.permissions
+    let effective_policy = binding.resolve();
+    let effective_policy = effective_policy.map_err(|problem| transient_rejection(problem.reason, problem.message))?;
+    effective_policy.permissions
         .check(Data::Backup, region)
-        .map_err(|refusal| BucketRefusal {
+        .map_err(|rejection| TargetRejection {
             problem: Problem {
                 reason: reasons::REGION_NOT_PERMITTED,
-                message: refusal.to_string(),
+                message: rejection.to_string(),
             },
-            withdraw: true,
+            stop_uploads: true,
         })
 }
 
 /// Checks that the location exists, that its Region is permitted, and that its bucket is resident.
-fn judge<'a>(
+fn validate_location<'a>(
     location: Option<&'a BackupLocation>,
     name: &str,
-    permitted: impl Fn(&str) -> Result<(), BucketRefusal>,
-) -> Result<&'a BackupLocation, BucketRefusal> {
-    let refused = |reason, message| BucketRefusal {
+    permitted: impl Fn(&str) -> Result<(), TargetRejection>,
+) -> Result<&'a BackupLocation, TargetRejection> {
+    let reject = |reason, message| TargetRejection {
         problem: Problem { reason, message },
-        withdraw: true,
+        stop_uploads: true,
     };
     let Some(location) = location else {
-        return Err(refused(
+        return Err(reject(
             reasons::LOCATION_NOT_FOUND,
             format!(
                 "BackupLocation {name} does not exist; create it or correct spec.backup.locationRef"
@@ -173,12 +173,12 @@ fn judge<'a>(
     let Some(resident) =
         resident.filter(|_| status.observed_generation == location.metadata.generation)
     else {
-        let words = format!(
+        let message = format!(
             "the operator has not yet verified where the bucket of BackupLocation {name} is located"
         );
-        return Err(passes(reasons::WHEREABOUTS_UNKNOWN, words));
+        return Err(transient_rejection(reasons::WHEREABOUTS_UNKNOWN, message));
     };
-    let words = || {
+    let message = || {
         format!(
             "BackupLocation {name} cannot be used for backups: {}",
             resident.message
@@ -186,19 +186,19 @@ fn judge<'a>(
     };
     match resident.status.as_str() {
         "True" => Ok(location),
-        "False" => Err(refused(reasons::OUTSIDE, words())),
+        "False" => Err(reject(reasons::OUTSIDE, message())),
         // The bucket is unreachable after a change to the location. The instances keep their
         // current bucket, because otherwise the WAL that is waiting for upload would be discarded.
-        _ if is_silent(&status.conditions) => Err(passes(reasons::WHEREABOUTS_UNKNOWN, words())),
-        _ => Err(refused(reasons::WHEREABOUTS_UNKNOWN, words())),
+        _ if is_unreachable(&status.conditions) => Err(transient_rejection(reasons::WHEREABOUTS_UNKNOWN, message())),
+        _ => Err(reject(reasons::WHEREABOUTS_UNKNOWN, message())),
     }
 }
 
 /// Returns whether the location is not ready only because its bucket cannot be queried.
-fn is_silent(told: &[Condition]) -> bool {
-    let silent = [reasons::BUCKET_FAILS, reasons::CREDENTIALS_MISSING];
-    let mut ready = told.iter().filter(|c| c.type_ == conditions::READY);
-    ready.any(|c| silent.contains(&c.reason.as_str()))
+fn is_unreachable(location_conditions: &[Condition]) -> bool {
+    let transient_reasons = [reasons::BUCKET_FAILS, reasons::CREDENTIALS_MISSING];
+    let mut ready = location_conditions.iter().filter(|c| c.type_ == conditions::READY);
+    ready.any(|c| transient_reasons.contains(&c.reason.as_str()))
 }
 
 #[cfg(test)]
@@ -218,29 +218,29 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_written_where_it_may_not_be() {
-        let may = |_: &str| Ok(());
-        let said = |found: Option<&BackupLocation>| {
-            let refusal = judge(found, "west", may).unwrap_err();
-            (refusal.problem.reason, refusal.withdraw)
+    fn rejects_missing_forbidden_and_unverified_locations() {
+        let allow = |_: &str| Ok(());
+        let rejection_for = |candidate: Option<&BackupLocation>| {
+            let rejection = validate_location(candidate, "west", allow).unwrap_err();
+            (rejection.problem.reason, rejection.stop_uploads)
         };
-        assert!(judge(Some(&location("True", 2)), "west", may).is_ok());
-        assert_eq!(said(None), (reasons::LOCATION_NOT_FOUND, true));
-        assert_eq!(said(Some(&location("False", 2))), (reasons::OUTSIDE, true));
+        assert!(validate_location(Some(&location("True", 2)), "west", allow).is_ok());
+        assert_eq!(rejection_for(None), (reasons::LOCATION_NOT_FOUND, true));
+        assert_eq!(rejection_for(Some(&location("False", 2))), (reasons::OUTSIDE, true));
         let unknown = reasons::WHEREABOUTS_UNKNOWN;
-        assert_eq!(said(Some(&location("Unknown", 2))), (unknown, true));
+        assert_eq!(rejection_for(Some(&location("Unknown", 2))), (unknown, true));
         // The spec has just changed, so the instances keep their configuration until the next
         // probe.
-        assert_eq!(said(Some(&location("True", 1))), (unknown, false));
-        let mut silent = location("Unknown", 2);
-        let all = &mut silent.status.as_mut().unwrap().conditions;
-        let mut ready = all[0].clone();
+        assert_eq!(rejection_for(Some(&location("True", 1))), (unknown, false));
+        let mut unreachable = location("Unknown", 2);
+        let location_conditions = &mut unreachable.status.as_mut().unwrap().conditions;
+        let mut ready = location_conditions[0].clone();
         (ready.type_, ready.reason) = ("Ready".into(), reasons::BUCKET_FAILS.into());
-        all.push(ready);
-        assert_eq!(said(Some(&silent)), (unknown, false));
-        let never = |_: &str| Err(passes(reasons::REGION_NOT_PERMITTED, String::new()));
-        assert!(judge(Some(&location("True", 2)), "west", never).is_err());
-        let place = place(&location("True", 2), "records", "consumers").unwrap();
-        assert_eq!(place.folder, "p/records/consumers/");
+        location_conditions.push(ready);
+        assert_eq!(rejection_for(Some(&unreachable)), (unknown, false));
+        let deny = |_: &str| Err(transient_rejection(reasons::REGION_NOT_PERMITTED, String::new()));
+        assert!(validate_location(Some(&location("True", 2)), "west", deny).is_err());
+        let folder = folder_for_store(&location("True", 2), "records", "consumers").unwrap();
+        assert_eq!(folder.folder, "p/records/consumers/");
     }
 }

@@ -9,20 +9,20 @@ use jiff::{SignedDuration, Timestamp};
 
 /// A base backup that has not completed after this time is reassigned, unless it uploaded a chunk
 /// within [`STALL_TIMEOUT`].
-pub const PATIENCE: SignedDuration = SignedDuration::from_hours(2);
+pub const LATE_AFTER: SignedDuration = SignedDuration::from_hours(2);
 /// A running base backup uploads a chunk every few seconds, so one without an upload for this long
 /// is stalled.
-pub const SILENT: SignedDuration = SignedDuration::from_mins(20);
+pub const STALL_TIMEOUT: SignedDuration = SignedDuration::from_mins(20);
 /// How long an instance is the last choice after its base backup failed. The cause, such as a
 /// corrupt page, may persist.
-const MISTRUSTED: SignedDuration = SignedDuration::from_hours(7 * 24);
+const FAILURE_PENALTY_PERIOD: SignedDuration = SignedDuration::from_hours(7 * 24);
 /// A base backup is overdue if it is still missing this long after its scheduled time.
-const LATE: SignedDuration = SignedDuration::from_hours(4);
+const OVERDUE_AFTER: SignedDuration = SignedDuration::from_hours(4);
 
-const ID: &str = "%Y%m%dT%H%M%SZ";
+const BACKUP_ID_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
 /// The inputs that determine the next base backup.
-pub struct BackupSituation<'a> {
+pub struct SchedulingInputs<'a> {
     /// The cron schedule.
     pub schedule: &'a str,
     pub instances: &'a [InstanceStatus],
@@ -32,63 +32,63 @@ pub struct BackupSituation<'a> {
     pub current: Option<&'a WantedBackup>,
     /// When the outstanding backup uploaded its last chunk. `None` if it has uploaded none, or if
     /// it is not late and was therefore not checked.
-    pub last_piece: Option<Timestamp>,
+    pub last_chunk_at: Option<Timestamp>,
     /// When the newest usable base backup started.
     pub newest: Option<Timestamp>,
     /// Whether the WAL after the newest usable backup has a gap, or a newer backup is damaged.
-    pub gap: bool,
+    pub has_gap: bool,
     /// Whether a user has requested a base backup.
-    pub asked: bool,
+    pub requested: bool,
 }
 
 /// Parses the request time from a backup ID.
 #[must_use]
-pub fn asked_at(id: &str) -> Option<Timestamp> {
-    let at = DateTime::strptime(ID, id).ok()?;
+pub fn requested_at(id: &str) -> Option<Timestamp> {
+    let at = DateTime::strptime(BACKUP_ID_FORMAT, id).ok()?;
     Some(at.to_zoned(TimeZone::UTC).ok()?.timestamp())
 }
 
 /// Returns whether a request is old enough that its progress must be checked.
 #[must_use]
-pub fn is_late(wanted: &WantedBackup, now: Timestamp) -> bool {
-    asked_at(&wanted.id).is_none_or(|at| now.duration_since(at) >= PATIENCE)
+pub fn is_late(request: &WantedBackup, now: Timestamp) -> bool {
+    requested_at(&request.id).is_none_or(|at| now.duration_since(at) >= LATE_AFTER)
 }
 
 /// Returns the base backup to request. Returns `None` if none is due or no instance can take it.
 #[must_use]
-pub fn wanted(of: &BackupSituation<'_>, now: Timestamp) -> Option<WantedBackup> {
-    if let Some(current) = of.current {
-        let there = of.instances.iter().any(|i| i.name == current.instance);
-        let moves = of
-            .last_piece
-            .is_some_and(|at| now.duration_since(at) < SILENT);
-        let goes_on = !is_late(current, now) || moves;
+pub fn desired_backup(inputs: &SchedulingInputs<'_>, now: Timestamp) -> Option<WantedBackup> {
+    if let Some(current) = inputs.current {
+        let instance_exists = inputs.instances.iter().any(|i| i.name == current.instance);
+        let is_progressing = inputs
+            .last_chunk_at
+            .is_some_and(|at| now.duration_since(at) < STALL_TIMEOUT);
+        let is_active = !is_late(current, now) || is_progressing;
         let failed =
             |i: &InstanceStatus| i.failed_backup.as_ref().is_some_and(|f| f.id == current.id);
-        let gave_up = of.instances.iter().any(failed) && able(of).any(|i| !mistrusted(i, now));
-        if there && goes_on && !gave_up {
+        let should_reassign = inputs.instances.iter().any(failed) && eligible_instances(inputs).any(|i| !failed_recently(i, now));
+        if instance_exists && is_active && !should_reassign {
             return Some(current.clone());
         }
     }
     // The health check reports an invalid schedule. The other triggers still apply.
-    let due = last_due(of.schedule, now).ok().flatten();
-    let needed = match of.newest {
+    let due = last_due(inputs.schedule, now).ok().flatten();
+    let needed = match inputs.newest {
         None => true,
-        Some(newest) => of.gap || of.asked || due.is_some_and(|due| due > newest),
+        Some(newest) => inputs.has_gap || inputs.requested || due.is_some_and(|due| due > newest),
     };
-    if !needed && of.current.is_none() {
+    if !needed && inputs.current.is_none() {
         return None;
     }
-    let instance = choose(of, now)?;
+    let instance = choose_instance(inputs, now)?;
     Some(WantedBackup {
-        id: now.strftime(ID).to_string(),
+        id: now.strftime(BACKUP_ID_FORMAT).to_string(),
         instance: instance.to_owned(),
     })
 }
 
 /// Returns the instances that can take a base backup.
-fn able<'a>(of: &BackupSituation<'a>) -> impl Iterator<Item = &'a InstanceStatus> + use<'a> {
-    of.instances.iter().filter(|i| {
+fn eligible_instances<'a>(inputs: &SchedulingInputs<'a>) -> impl Iterator<Item = &'a InstanceStatus> + use<'a> {
+    inputs.instances.iter().filter(|i| {
         let serves = matches!(i.role, Some(InstanceRole::Primary | InstanceRole::Standby));
         i.ready == Some(true) && serves && i.leaving != Some(true)
     })
@@ -96,29 +96,29 @@ fn able<'a>(of: &BackupSituation<'a>) -> impl Iterator<Item = &'a InstanceStatus
 
 /// Returns whether the instance failed a base backup within [`FAILURE_PENALTY_PERIOD`].
 #[must_use]
-pub fn mistrusted(instance: &InstanceStatus, now: Timestamp) -> bool {
+pub fn failed_recently(instance: &InstanceStatus, now: Timestamp) -> bool {
     let failed = instance.failed_backup.as_ref();
-    let at = failed.and_then(|failed| asked_at(&failed.id));
-    at.is_some_and(|at| now.duration_since(at) < MISTRUSTED)
+    let at = failed.and_then(|failed| requested_at(&failed.id));
+    at.is_some_and(|at| now.duration_since(at) < FAILURE_PENALTY_PERIOD)
 }
 
 /// Prefers a ready standby in the bucket's Region, then any standby, then the primary. Instances
 /// that failed recently or did not complete the outstanding request come last.
-fn choose<'a>(of: &BackupSituation<'a>, now: Timestamp) -> Option<&'a str> {
+fn choose_instance<'a>(inputs: &SchedulingInputs<'a>, now: Timestamp) -> Option<&'a str> {
     let rank = |i: &&InstanceStatus| {
-        let in_vain = of.current.is_some_and(|current| current.instance == i.name);
-        let leads = i.role == Some(InstanceRole::Primary);
-        let away = i.region.as_deref() != Some(of.region);
-        (mistrusted(i, now), in_vain, leads, away, i.name.clone())
+        let already_tried = inputs.current.is_some_and(|current| current.instance == i.name);
+        let is_primary = i.role == Some(InstanceRole::Primary);
+        let is_remote = i.region.as_deref() != Some(inputs.region);
+        (failed_recently(i, now), already_tried, is_primary, is_remote, i.name.clone())
     };
-    Some(able(of).min_by_key(rank)?.name.as_str())
+    Some(eligible_instances(inputs).min_by_key(rank)?.name.as_str())
 }
 
 /// Returns whether a scheduled base backup is overdue, given the start time of the newest one.
 #[must_use]
 pub fn is_overdue(schedule: &str, newest: Timestamp, now: Timestamp) -> bool {
-    let then = now.checked_sub(LATE).unwrap_or(now);
-    let due = last_due(schedule, then).ok().flatten();
+    let cutoff = now.checked_sub(OVERDUE_AFTER).unwrap_or(now);
+    let due = last_due(schedule, cutoff).ok().flatten();
     due.is_some_and(|due| due > newest)
 }
 
@@ -142,65 +142,65 @@ mod tests {
     }
 
     #[test]
-    fn one_is_made_when_it_is_due_by_whom_it_disturbs_least() {
-        let all = [
+    fn requests_due_backup_from_least_disruptive_instance() {
+        let instances = [
             instance("s-1", InstanceRole::Primary, "west"),
             instance("s-2", InstanceRole::Standby, "east"),
             instance("s-3", InstanceRole::Standby, "west"),
         ];
         let now = at("2026-11-22T03:00:00Z");
-        let quiet = BackupSituation {
+        let up_to_date = SchedulingInputs {
             schedule: "0 2 * * *",
-            instances: &all,
+            instances: &instances,
             region: "west",
             current: None,
-            last_piece: None,
+            last_chunk_at: None,
             newest: Some(at("2026-11-22T02:00:05Z")),
-            gap: false,
-            asked: false,
+            has_gap: false,
+            requested: false,
         };
-        assert_eq!(wanted(&quiet, now), None);
-        let by = |of: &BackupSituation<'_>| wanted(of, now).map(|w| w.instance);
-        let first = BackupSituation {
+        assert_eq!(desired_backup(&up_to_date, now), None);
+        let chosen_instance = |inputs: &SchedulingInputs<'_>| desired_backup(inputs, now).map(|w| w.instance);
+        let first = SchedulingInputs {
             newest: None,
-            ..quiet
+            ..up_to_date
         };
-        let made = wanted(&first, now).unwrap();
+        let request = desired_backup(&first, now).unwrap();
         assert_eq!(
-            (made.id.as_str(), made.instance.as_str()),
+            (request.id.as_str(), request.instance.as_str()),
             ("20261122T030000Z", "s-3")
         );
-        assert_eq!(asked_at(&made.id), Some(now));
+        assert_eq!(requested_at(&request.id), Some(now));
         let yesterday = Some(at("2026-11-21T02:00:05Z"));
         for due in [
-            BackupSituation {
+            SchedulingInputs {
                 newest: yesterday,
-                ..quiet
+                ..up_to_date
             },
-            BackupSituation { gap: true, ..quiet },
-            BackupSituation {
-                asked: true,
-                ..quiet
+            SchedulingInputs { has_gap: true, ..up_to_date },
+            SchedulingInputs {
+                requested: true,
+                ..up_to_date
             },
-            BackupSituation {
+            SchedulingInputs {
                 newest: None,
                 schedule: "nonsense",
-                ..quiet
+                ..up_to_date
             },
         ] {
-            assert_eq!(by(&due).as_deref(), Some("s-3"));
+            assert_eq!(chosen_instance(&due).as_deref(), Some("s-3"));
         }
-        let alone = BackupSituation {
-            instances: &all[..1],
+        let primary_only = SchedulingInputs {
+            instances: &instances[..1],
             newest: None,
-            ..quiet
+            ..up_to_date
         };
-        assert_eq!(by(&alone).as_deref(), Some("s-1"));
+        assert_eq!(chosen_instance(&primary_only).as_deref(), Some("s-1"));
     }
 
     #[test]
-    fn another_is_asked_when_nothing_comes() {
-        let all = [
+    fn reassigns_stalled_backup() {
+        let instances = [
             instance("s-1", InstanceRole::Primary, "west"),
             instance("s-2", InstanceRole::Standby, "west"),
         ];
@@ -208,34 +208,34 @@ mod tests {
             id: "20261122T020000Z".into(),
             instance: "s-2".into(),
         };
-        let of = BackupSituation {
+        let inputs = SchedulingInputs {
             schedule: "0 2 * * *",
-            instances: &all,
+            instances: &instances,
             region: "west",
             current: Some(&current),
-            last_piece: None,
+            last_chunk_at: None,
             newest: None,
-            gap: false,
-            asked: false,
+            has_gap: false,
+            requested: false,
         };
         let (soon, late) = (at("2026-11-22T03:59:00Z"), at("2026-11-22T04:00:00Z"));
-        assert_eq!(wanted(&of, soon).as_ref(), Some(&current));
-        assert_eq!(wanted(&of, late).unwrap().instance, "s-1");
-        let moves = BackupSituation {
-            last_piece: Some(soon),
-            ..of
+        assert_eq!(desired_backup(&inputs, soon).as_ref(), Some(&current));
+        assert_eq!(desired_backup(&inputs, late).unwrap().instance, "s-1");
+        let progressing = SchedulingInputs {
+            last_chunk_at: Some(soon),
+            ..inputs
         };
-        assert_eq!(wanted(&moves, late).as_ref(), Some(&current));
-        let gone = BackupSituation {
-            instances: &all[..1],
-            ..moves
+        assert_eq!(desired_backup(&progressing, late).as_ref(), Some(&current));
+        let instance_removed = SchedulingInputs {
+            instances: &instances[..1],
+            ..progressing
         };
-        assert_eq!(wanted(&gone, soon).unwrap().instance, "s-1");
+        assert_eq!(desired_backup(&instance_removed, soon).unwrap().instance, "s-1");
     }
 
     #[test]
-    fn who_cant_make_one_isnt_asked_again_and_again() {
-        let mut all = [
+    fn avoids_instance_that_failed_recently() {
+        let mut instances = [
             instance("s-1", InstanceRole::Primary, "west"),
             instance("s-2", InstanceRole::Standby, "west"),
         ];
@@ -243,37 +243,37 @@ mod tests {
             id: "20261122T020000Z".into(),
             instance: name.into(),
         };
-        let asked = |all: &[InstanceStatus], current: &WantedBackup, at_time: &str| {
-            let of = BackupSituation {
+        let next_request = |instances: &[InstanceStatus], current: &WantedBackup, at_time: &str| {
+            let inputs = SchedulingInputs {
                 schedule: "0 2 * * *",
-                instances: all,
+                instances,
                 region: "west",
                 current: Some(current),
-                last_piece: Some(at(at_time)),
+                last_chunk_at: Some(at(at_time)),
                 newest: Some(at("2026-11-21T02:00:00Z")),
-                gap: false,
-                asked: false,
+                has_gap: false,
+                requested: false,
             };
-            wanted(&of, at(at_time)).unwrap()
+            desired_backup(&inputs, at(at_time)).unwrap()
         };
-        let fails = || {
+        let failure = || {
             Some(FailedBackup {
                 id: "20261122T020000Z".into(),
                 message: "a page is damaged".into(),
             })
         };
-        all[1].failed_backup = fails();
+        instances[1].failed_backup = failure();
         // The backup is reassigned immediately, although it has just uploaded a chunk.
-        let next = asked(&all, &current("s-2"), "2026-11-22T02:10:00Z");
+        let next = next_request(&instances, &current("s-2"), "2026-11-22T02:10:00Z");
         assert_eq!(next.instance, "s-1");
         // If all instances have failed, the current one keeps trying.
-        all[0].failed_backup = fails();
-        let last = asked(&all, &current("s-1"), "2026-11-22T02:20:00Z");
+        instances[0].failed_backup = failure();
+        let last = next_request(&instances, &current("s-1"), "2026-11-22T02:20:00Z");
         assert_eq!(last, current("s-1"));
     }
 
     #[test]
-    fn one_is_overdue_some_hours_after_it_was_due() {
+    fn backup_is_overdue_four_hours_after_its_schedule() {
         let newest = at("2026-11-21T02:00:05Z");
         assert!(!is_overdue("0 2 * * *", newest, at("2026-11-22T05:00:00Z")));
         assert!(is_overdue("0 2 * * *", newest, at("2026-11-22T06:01:00Z")));

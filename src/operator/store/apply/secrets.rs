@@ -11,129 +11,129 @@ use kube::api::{ListParams, PostParams};
 use rand::RngCore;
 use serde_json::json;
 
-use super::Writer;
-use crate::common::certificates::{self, Pair, keys, text};
-use crate::common::context::bounded;
-use crate::common::owned_objects::Taken;
-use crate::store::app_secret::{self, AppSecret, PASSWORD};
+use super::StepExecutor;
+use crate::common::certificates::{self, CertKeyPair, keys, read_secret_text};
+use crate::common::context::call_api;
+use crate::common::owned_objects::NameConflictError;
+use crate::store::app_secret::{self, AppSecret, PASSWORD_KEY};
 use crate::store::build;
-use crate::store::observe::{named_by_role, named_password, shared};
-use crate::store::other_ways::WaySecret;
+use crate::store::observe::{referenced_role_password, referenced_password, get_shared_secret};
+use crate::store::other_ways::VariantSecret;
 use crate::store::{role_secrets, shared_secret, witness_secret};
 use domicile_api::secrets::PasswordRef;
 use domicile_api::{labels, names};
 
-impl Writer<'_> {
+impl StepExecutor<'_> {
     /// Creates or imports the active CA. The CAs that instances already trust stay trusted, so that
     /// the instances can authenticate each other until their certificates are reissued.
-    pub(super) async fn create_authority(&self) -> anyhow::Result<()> {
+    pub(super) async fn create_ca(&self) -> anyhow::Result<()> {
         let now = Timestamp::now();
         let pair = if self.store.spec.shared_secret_ref.is_some() {
-            let secret = shared(self.ctx, self.store).await?;
-            shared_secret::authority(
+            let secret = get_shared_secret(self.ctx, self.store).await?;
+            shared_secret::ca_key_pair(
                 &secret.context("the Secret named in spec.sharedSecretRef does not exist")?,
             )?
         } else {
-            certificates::new_authority(&self.name, &self.namespace, now)?
+            certificates::generate_ca(&self.name, &self.namespace, now)?
         };
-        let ours = ListParams::default().labels(&format!("{}={}", labels::STORE, self.name));
-        let all = bounded("list the Secrets of the store", self.secrets().list(&ours)).await?;
-        let trusted: String = all
+        let selector = ListParams::default().labels(&format!("{}={}", labels::STORE, self.name));
+        let store_secrets = call_api("list the Secrets of the store", self.secrets().list(&selector)).await?;
+        let trusted: String = store_secrets
             .iter()
             .filter(|s| s.labels().contains_key(labels::INSTANCE))
-            .filter_map(|s| text(s, keys::ACTIVE.0).ok())
+            .filter_map(|s| read_secret_text(s, keys::ACTIVE.0).ok())
             .collect();
-        let mut content = pair_of(keys::ACTIVE, pair);
-        content.extend(old(&certificates::distinct(&trusted, now)));
-        self.put_authorities(None, &content).await
+        let mut content = key_pair_entries(keys::ACTIVE, pair);
+        content.extend(old_cas_entry(&certificates::prune_ca_bundle(&trusted, now)));
+        self.put_ca_secret(None, &content).await
     }
 
     /// Starts a CA rotation by adding the next CA, which is trusted but does not sign yet.
-    pub(super) async fn announce(&self, switch_after: Timestamp) -> anyhow::Result<()> {
-        let secret = self.authorities().await?;
-        if certificates::authorities(&secret).is_some_and(|a| a.next.is_some()) {
+    pub(super) async fn add_next_ca(&self, switch_after: Timestamp) -> anyhow::Result<()> {
+        let secret = self.get_ca_secret().await?;
+        if certificates::parse_ca_set(&secret).is_some_and(|a| a.next.is_some()) {
             return Ok(());
         }
-        let pair = certificates::new_authority(&self.name, &self.namespace, Timestamp::now())?;
-        let mut content = pair_of(keys::ACTIVE, signing(&secret)?);
-        content.extend(pair_of(keys::NEXT, pair));
-        content.extend(old(&text(&secret, keys::OLD).unwrap_or_default()));
-        let at = switch_after.to_string();
-        self.put_authorities(Some(&at), &content).await
+        let pair = certificates::generate_ca(&self.name, &self.namespace, Timestamp::now())?;
+        let mut content = key_pair_entries(keys::ACTIVE, active_ca(&secret)?);
+        content.extend(key_pair_entries(keys::NEXT, pair));
+        content.extend(old_cas_entry(&read_secret_text(&secret, keys::OLD).unwrap_or_default()));
+        let switch_time = switch_after.to_string();
+        self.put_ca_secret(Some(&switch_time), &content).await
     }
 
-    pub(super) async fn switch_authority(&self, next: &str) -> anyhow::Result<()> {
-        let secret = self.authorities().await?;
-        let known = certificates::authorities(&secret).and_then(|a| a.next);
-        if known.is_none_or(|known| known.id != next) {
+    pub(super) async fn activate_next_ca(&self, next: &str) -> anyhow::Result<()> {
+        let secret = self.get_ca_secret().await?;
+        let stored_next = certificates::parse_ca_set(&secret).and_then(|a| a.next);
+        if stored_next.is_none_or(|stored_next| stored_next.id != next) {
             bail!("the CA Secret has changed: the next CA is no longer {next}");
         }
-        let next = certificates::pair(&secret, keys::NEXT)?;
-        let mut trusted = text(&secret, keys::ACTIVE.0)?;
-        trusted.push_str(&text(&secret, keys::OLD).unwrap_or_default());
-        let mut content = pair_of(keys::ACTIVE, next);
-        content.extend(old(&certificates::distinct(&trusted, Timestamp::now())));
-        self.put_authorities(None, &content).await
+        let next = certificates::read_cert_key_pair(&secret, keys::NEXT)?;
+        let mut trusted = read_secret_text(&secret, keys::ACTIVE.0)?;
+        trusted.push_str(&read_secret_text(&secret, keys::OLD).unwrap_or_default());
+        let mut content = key_pair_entries(keys::ACTIVE, next);
+        content.extend(old_cas_entry(&certificates::prune_ca_bundle(&trusted, Timestamp::now())));
+        self.put_ca_secret(None, &content).await
     }
 
-    pub(super) async fn retire_authorities(&self, active: &str) -> anyhow::Result<()> {
-        let secret = self.authorities().await?;
-        let known = certificates::authorities(&secret);
-        if known.is_none_or(|known| known.active.id != active || known.next.is_some()) {
+    pub(super) async fn retire_old_cas(&self, active: &str) -> anyhow::Result<()> {
+        let secret = self.get_ca_secret().await?;
+        let stored = certificates::parse_ca_set(&secret);
+        if stored.is_none_or(|stored| stored.active.id != active || stored.next.is_some()) {
             bail!(
                 "the CA Secret has changed: {active} is no longer the active CA, or another rotation has started"
             );
         }
-        self.put_authorities(None, &pair_of(keys::ACTIVE, signing(&secret)?))
+        self.put_ca_secret(None, &key_pair_entries(keys::ACTIVE, active_ca(&secret)?))
             .await
     }
 
     /// Updates the CA bundle in an instance's TLS Secret and keeps its certificate.
-    pub(super) async fn entrust(&self, instance: &str) -> anyhow::Result<()> {
-        let bundle = certificates::bundle(&self.authorities().await?);
+    pub(super) async fn update_ca_bundle(&self, instance: &str) -> anyhow::Result<()> {
+        let bundle = certificates::ca_bundle(&self.get_ca_secret().await?);
         let name = names::tls_secret(instance);
-        let secret = bounded("read the TLS Secret", self.secrets().get(&name)).await?;
-        let pair = certificates::pair(&secret, ("tls.crt", "tls.key"))?;
+        let secret = call_api("read the TLS Secret", self.secrets().get(&name)).await?;
+        let pair = certificates::read_cert_key_pair(&secret, ("tls.crt", "tls.key"))?;
         self.put_certificate(instance, bundle, pair).await
     }
 
     pub(super) async fn issue_certificate(
         &self,
         instance: &str,
-        dns: &[String],
+        dns_names: &[String],
     ) -> anyhow::Result<()> {
-        let secret = self.authorities().await?;
-        let pair = certificates::issue(&signing(&secret)?, instance, dns, Timestamp::now())?;
-        self.put_certificate(instance, certificates::bundle(&secret), pair)
+        let secret = self.get_ca_secret().await?;
+        let pair = certificates::issue_instance_certificate(&active_ca(&secret)?, instance, dns_names, Timestamp::now())?;
+        self.put_certificate(instance, certificates::ca_bundle(&secret), pair)
             .await
     }
 
-    pub(super) async fn write_app_secret(&self, wanted: &AppSecret) -> anyhow::Result<()> {
-        let named = named_password(self.ctx, self.store).await?;
+    pub(super) async fn write_app_secret(&self, desired: &AppSecret) -> anyhow::Result<()> {
+        let referenced = referenced_password(self.ctx, self.store).await?;
         let reference = self.store.spec.database.password_secret_ref.as_ref();
         let reference = ("spec.database.passwordSecretRef", reference);
         let name = names::app_secret(&self.name);
-        self.write_login(&name, wanted, named, reference).await
+        self.write_connection_secret(&name, desired, referenced, reference).await
     }
 
-    pub(super) async fn write_role_secret(&self, wanted: &AppSecret) -> anyhow::Result<()> {
+    pub(super) async fn write_role_secret(&self, desired: &AppSecret) -> anyhow::Result<()> {
         let mut roles = self.store.spec.roles.iter();
-        let role = roles.find(|r| r.name == wanted.username);
+        let role = roles.find(|r| r.name == desired.username);
         let role = role.context("the role is not declared in spec.roles")?;
-        let named = named_by_role(self.ctx, self.store, role).await?;
+        let referenced = referenced_role_password(self.ctx, self.store, role).await?;
         let name = names::role_secret(&self.name, &role.name);
         let reference = (
             "the role's passwordSecretRef",
             role.password_secret_ref.as_ref(),
         );
-        self.write_login(&name, wanted, named, reference).await
+        self.write_connection_secret(&name, desired, referenced, reference).await
     }
 
     /// Copies the current passwords of the declared roles into the Secret that the instances mount.
-    pub(super) async fn hand_over_passwords(&self) -> anyhow::Result<()> {
-        let ours = ListParams::default().labels(&format!("{}={}", labels::STORE, self.name));
-        let all = bounded("list the Secrets of the store", self.secrets().list(&ours)).await?;
-        let passwords = role_secrets::passwords(self.store, &all.items);
+    pub(super) async fn sync_role_passwords(&self) -> anyhow::Result<()> {
+        let selector = ListParams::default().labels(&format!("{}={}", labels::STORE, self.name));
+        let store_secrets = call_api("list the Secrets of the store", self.secrets().list(&selector)).await?;
+        let passwords = role_secrets::passwords(self.store, &store_secrets.items);
         let content = passwords.into_iter().map(|(role, p)| (role, p.0));
         let metadata = build::metadata(self.store, &names::roles_secret(&self.name), &[]);
         self.owned.put_secret(metadata, content).await?;
@@ -142,8 +142,8 @@ impl Writer<'_> {
 
     /// Writes the credentials for the witness bucket.
     pub(super) async fn write_witness_secret(&self) -> anyhow::Result<()> {
-        let wanted = witness_secret::wanted(self.ctx, self.store).await?;
-        let files = wanted.context("spec.witness does not name a bucket")?;
+        let desired = witness_secret::desired_content(self.ctx, self.store).await?;
+        let files = desired.context("spec.witness does not name a bucket")?;
         let files = files.map_err(|problem| anyhow::Error::msg(problem.message))?;
         let metadata = build::metadata(self.store, &names::witness(&self.name), &[]);
         self.owned.put_secret(metadata, files).await?;
@@ -154,42 +154,42 @@ impl Writer<'_> {
     ///
     /// `referenced` is the password that the spec references, if any. `reference` is the name and
     /// the value of that spec field.
-    async fn write_login(
+    async fn write_connection_secret(
         &self,
         name: &str,
-        wanted: &AppSecret,
-        named: Option<Result<String, String>>,
+        desired: &AppSecret,
+        referenced: Option<Result<String, String>>,
         reference: (&str, Option<&PasswordRef>),
     ) -> anyhow::Result<()> {
-        let bundle = certificates::bundle(&self.authorities().await?);
-        let existing = bounded("read the connection Secret", self.secrets().get_opt(name)).await?;
-        let kept = match &existing {
-            Some(secret) => app_secret::password(secret, PASSWORD).map_err(anyhow::Error::msg),
+        let bundle = certificates::ca_bundle(&self.get_ca_secret().await?);
+        let existing = call_api("read the connection Secret", self.secrets().get_opt(name)).await?;
+        let current_password = match &existing {
+            Some(secret) => app_secret::read_password(secret, PASSWORD_KEY).map_err(anyhow::Error::msg),
             None => Ok(None),
         };
-        let password = match named {
-            Some(Ok(named)) => named,
+        let password = match referenced {
+            Some(Ok(referenced)) => referenced,
             // If the referenced password is unusable, keep the current one, but never generate one.
-            Some(Err(words)) => kept?.ok_or_else(|| anyhow::Error::msg(words))?,
-            None => kept?.unwrap_or_else(new_password),
+            Some(Err(message)) => current_password?.ok_or_else(|| anyhow::Error::msg(message))?,
+            None => current_password?.unwrap_or_else(new_password),
         };
-        let data = wanted.data(&password, &bundle);
-        let hash = wanted.hash(&certificates::fingerprint(bundle.as_bytes()));
+        let data = desired.data(&password, &bundle);
+        let hash = desired.hash(&certificates::fingerprint(bundle.as_bytes()));
         let Some(mut secret) = existing else {
             let content: Vec<(&str, String)> =
                 data.iter().map(|(k, v)| (k.as_str(), v.clone())).collect();
             return self
-                .put_secret(name, &[], Some((build::HASH, &hash)), &content)
+                .put_secret(name, &[], Some((build::HASH_ANNOTATION, &hash)), &content)
                 .await;
         };
-        self.may_write(&secret, reference)?;
+        self.ensure_writable(&secret, reference)?;
         // Preserve the keys that users have added, and the Secret's type, which is immutable.
         secret.labels_mut().extend(build::store_labels(self.store));
         secret
             .annotations_mut()
-            .insert(build::HASH.to_owned(), hash);
+            .insert(build::HASH_ANNOTATION.to_owned(), hash);
         secret.string_data = Some(data);
-        bounded(
+        call_api(
             "update the connection Secret",
             self.secrets()
                 .replace(name, &PostParams::default(), &secret),
@@ -200,25 +200,25 @@ impl Writer<'_> {
 
     /// Writes the Secret for pooler or external clients, with the password from the application
     /// Secret.
-    pub(super) async fn write_way_secret(&self, wanted: &WaySecret) -> anyhow::Result<()> {
-        let bundle = certificates::bundle(&self.authorities().await?);
+    pub(super) async fn write_variant_secret(&self, desired: &VariantSecret) -> anyhow::Result<()> {
+        let bundle = certificates::ca_bundle(&self.get_ca_secret().await?);
         let name = names::app_secret(&self.name);
-        let app = bounded("read the application Secret", self.secrets().get(&name)).await?;
-        let password = app_secret::password(&app, PASSWORD).map_err(anyhow::Error::msg)?;
+        let app = call_api("read the application Secret", self.secrets().get(&name)).await?;
+        let password = app_secret::read_password(&app, PASSWORD_KEY).map_err(anyhow::Error::msg)?;
         let password = password.context("the application Secret has no password yet")?;
-        let data = wanted.data(&password, &bundle);
-        let hash = wanted.hash(&certificates::fingerprint(bundle.as_bytes()));
+        let data = desired.data(&password, &bundle);
+        let hash = desired.hash(&certificates::fingerprint(bundle.as_bytes()));
         let content: Vec<(&str, String)> =
             data.iter().map(|(k, v)| (k.as_str(), v.clone())).collect();
-        let name = wanted.way.secret(&self.name);
-        self.put_secret(&name, &[], Some((build::HASH, &hash)), &content)
+        let name = desired.variant.secret_name(&self.name);
+        self.put_secret(&name, &[], Some((build::HASH_ANNOTATION, &hash)), &content)
             .await
     }
 
     /// Returns whether the application Secret exists, even if it is outdated.
     pub(super) async fn has_app_secret(&self) -> bool {
         let name = names::app_secret(&self.name);
-        let found = bounded(
+        let found = call_api(
             "check whether the application Secret exists",
             self.secrets().get_metadata_opt(&name),
         )
@@ -228,32 +228,32 @@ impl Writer<'_> {
 
     /// Checks that a connection Secret may be written: it belongs to this store, or the store
     /// references it for the password and nothing else manages it.
-    fn may_write(
+    fn ensure_writable(
         &self,
         secret: &Secret,
-        (field, named): (&str, Option<&PasswordRef>),
+        (field, referenced): (&str, Option<&PasswordRef>),
     ) -> anyhow::Result<()> {
         let name = secret.name_any();
-        let kept = secret
+        let controller = secret
             .owner_references()
             .iter()
             .find(|o| o.controller == Some(true));
-        let free = kept.is_none() && !secret.labels().contains_key(labels::MANAGED_BY);
-        if free && named.is_some_and(|n| n.name == name) {
+        let unmanaged = controller.is_none() && !secret.labels().contains_key(labels::MANAGED_BY);
+        if unmanaged && referenced.is_some_and(|n| n.name == name) {
             return Ok(());
         }
-        let owned =
+        let ownership =
             self.owned
-                .must_own("Secret", &name, secret.labels(), secret.owner_references());
-        owned.map_err(|mut error| {
-            if let Some(taken) = error.downcast_mut::<Taken>() {
+                .check_ownership("Secret", &name, secret.labels(), secret.owner_references());
+        ownership.map_err(|mut error| {
+            if let Some(taken) = error.downcast_mut::<NameConflictError>() {
                 let manager = secret.labels().get(labels::MANAGED_BY);
-                let keeper = kept
+                let managed_by = controller
                     .map(|owner| format!("{} {}", owner.kind, owner.name))
                     .or_else(|| manager.cloned());
-                taken.remedy = match keeper {
-                    Some(keeper) => format!(
-                        "{keeper} manages the Secret and would revert the operator's changes. Rename the Secret, and reference it in \
+                taken.remedy = match managed_by {
+                    Some(managed_by) => format!(
+                        "{managed_by} manages the Secret and would revert the operator's changes. Rename the Secret, and reference it in \
                          {field} if the store should use the password that it contains"
                     ),
                     None => format!(
@@ -266,12 +266,12 @@ impl Writer<'_> {
         })
     }
 
-    async fn authorities(&self) -> anyhow::Result<Secret> {
+    async fn get_ca_secret(&self) -> anyhow::Result<Secret> {
         let name = names::ca_secret(&self.name);
-        bounded("read the CA Secret", self.secrets().get(&name)).await
+        call_api("read the CA Secret", self.secrets().get(&name)).await
     }
 
-    async fn put_authorities(
+    async fn put_ca_secret(
         &self,
         switch_after: Option<&str>,
         content: &[(&str, String)],
@@ -285,7 +285,7 @@ impl Writer<'_> {
         &self,
         instance: &str,
         bundle: String,
-        pair: Pair,
+        pair: CertKeyPair,
     ) -> anyhow::Result<()> {
         let content = [
             ("ca.crt", bundle),
@@ -301,11 +301,11 @@ impl Writer<'_> {
     async fn put_secret(
         &self,
         name: &str,
-        extra: &[(&str, &str)],
+        extra_labels: &[(&str, &str)],
         annotation: Option<(&str, &str)>,
         content: &[(&str, String)],
     ) -> anyhow::Result<()> {
-        let mut metadata = build::metadata(self.store, name, extra);
+        let mut metadata = build::metadata(self.store, name, extra_labels);
         if let Some((key, value)) = annotation {
             metadata["annotations"] = json!({ key: value });
         }
@@ -317,15 +317,15 @@ impl Writer<'_> {
     }
 }
 
-fn signing(secret: &Secret) -> anyhow::Result<Pair> {
-    certificates::pair(secret, keys::ACTIVE)
+fn active_ca(secret: &Secret) -> anyhow::Result<CertKeyPair> {
+    certificates::read_cert_key_pair(secret, keys::ACTIVE)
 }
 
-fn pair_of(keys: (&'static str, &'static str), pair: Pair) -> Vec<(&'static str, String)> {
+fn key_pair_entries(keys: (&'static str, &'static str), pair: CertKeyPair) -> Vec<(&'static str, String)> {
     vec![(keys.0, pair.certificate), (keys.1, pair.key)]
 }
 
-fn old(bundle: &str) -> Option<(&'static str, String)> {
+fn old_cas_entry(bundle: &str) -> Option<(&'static str, String)> {
     (!bundle.is_empty()).then(|| (keys::OLD, bundle.to_owned()))
 }
 

@@ -4,16 +4,16 @@
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
-use crate::common::pods::pod_ready;
-use crate::store::build::{SPARE_ONE, needs_all};
+use crate::common::pods::is_pod_ready;
+use crate::store::build::{DRAIN_ADVICE, commits_need_all_instances};
 use crate::store::elsewhere;
-use crate::store::observe::Observed;
+use crate::store::observe::ObservedState;
 use crate::store::primary::instance_of;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::privacy_data_store::InstanceRole;
 
 /// Returns the `Available` condition: whether the store accepts writes.
-pub(crate) fn available(observed: &Observed, primary: Option<&str>) -> ConditionDraft {
+pub(crate) fn available_condition(observed: &ObservedState, primary: Option<&str>) -> ConditionDraft {
     let Some(primary) = primary else {
         return ConditionDraft::new(
             conditions::AVAILABLE,
@@ -22,15 +22,15 @@ pub(crate) fn available(observed: &Observed, primary: Option<&str>) -> Condition
             "the store has no primary yet",
         );
     };
-    if elsewhere::is_elsewhere(&observed.store, primary) {
-        return led_from_elsewhere(observed, primary);
+    if elsewhere::is_remote(&observed.store, primary) {
+        return remote_primary_condition(observed, primary);
     }
     let pod = observed.pods.iter().find(|p| p.name_any() == primary);
     let mut entries = observed.store.status.iter().flat_map(|s| &s.instances);
-    let says = entries.find(|e| e.name == primary && e.role == Some(InstanceRole::Primary));
-    let serves = says.is_some_and(|e| e.ready == Some(true));
-    if serves && pod_ready(pod) && !unheard(observed) {
-        if says.is_some_and(|e| e.commits_wait == Some(true)) {
+    let primary_status = entries.find(|e| e.name == primary && e.role == Some(InstanceRole::Primary));
+    let is_serving = primary_status.is_some_and(|e| e.ready == Some(true));
+    if is_serving && is_pod_ready(pod) && !primary_lacks_quorum(observed) {
+        if primary_status.is_some_and(|e| e.commits_wait == Some(true)) {
             return ConditionDraft::new(
                 conditions::AVAILABLE,
                 false,
@@ -50,15 +50,15 @@ pub(crate) fn available(observed: &Observed, primary: Option<&str>) -> Condition
         let mut message = format!("primary {primary} is not available");
         // The instances elect the next primary, and their messages explain what prevents that.
         let entries = observed.store.status.iter().flat_map(|s| &s.instances);
-        let mut said: Vec<String> = entries
+        let mut instance_messages: Vec<String> = entries
             .filter(|e| e.ready != Some(true))
             .filter_map(|e| Some((e, e.message.as_deref().filter(|m| !m.is_empty())?)))
             .map(|(e, m)| format!("{}: {m}", e.name))
             .collect();
-        said.sort();
-        for words in said {
+        instance_messages.sort();
+        for instance_message in instance_messages {
             message.push_str("; ");
-            message.push_str(&words);
+            message.push_str(&instance_message);
         }
         ConditionDraft::new(conditions::AVAILABLE, false, reasons::NO_PRIMARY, message)
     }
@@ -66,10 +66,10 @@ pub(crate) fn available(observed: &Observed, primary: Option<&str>) -> Condition
 
 /// Returns the `Available` condition for a primary in a remote cluster, based on what the local
 /// instances last received from it.
-fn led_from_elsewhere(observed: &Observed, primary: &str) -> ConditionDraft {
-    let says = elsewhere::entry(&observed.store, primary);
-    let serves = says.filter(|e| e.role == Some(InstanceRole::Primary) && e.ready == Some(true));
-    let (so, reason, words) = match serves {
+fn remote_primary_condition(observed: &ObservedState, primary: &str) -> ConditionDraft {
+    let primary_status = elsewhere::remote_status(&observed.store, primary);
+    let serving = primary_status.filter(|e| e.role == Some(InstanceRole::Primary) && e.ready == Some(true));
+    let (is_available, reason, message) = match serving {
         Some(e) if e.commits_wait == Some(true) => (
             false,
             reasons::STANDBYS_MISSING,
@@ -90,7 +90,7 @@ fn led_from_elsewhere(observed: &Observed, primary: &str) -> ConditionDraft {
             ),
         ),
     };
-    ConditionDraft::new(conditions::AVAILABLE, so, reason, words)
+    ConditionDraft::new(conditions::AVAILABLE, is_available, reason, message)
 }
 
 /// Returns whether at least half of the voters report no primary, so that no primary can have a
@@ -98,22 +98,22 @@ fn led_from_elsewhere(observed: &Observed, primary: &str) -> ConditionDraft {
 ///
 /// A partitioned primary cannot update its own status entry, which therefore still shows it as
 /// ready.
-fn unheard(observed: &Observed) -> bool {
+fn primary_lacks_quorum(observed: &ObservedState) -> bool {
     let status = observed.store.status.as_ref();
-    let Some(agreed) = status.and_then(|s| s.configuration.as_ref()) else {
+    let Some(configuration) = status.and_then(|s| s.configuration.as_ref()) else {
         return false;
     };
     let entries = || status.into_iter().flat_map(|s| &s.instances);
-    let hears_none = |voter: &&String| {
+    let reports_no_primary = |voter: &&String| {
         entries().any(|e| e.name == instance_of(voter) && e.no_primary == Some(true))
     };
-    let silent = agreed.voters.iter().filter(hears_none).count();
-    silent > 0 && silent * 2 >= agreed.voters.len()
+    let without_primary = configuration.voters.iter().filter(reports_no_primary).count();
+    without_primary > 0 && without_primary * 2 >= configuration.voters.len()
 }
 
 /// Returns the `Durable` condition: whether a commit survives the loss of an instance.
-pub(crate) fn durable(observed: &Observed, primary: Option<&str>) -> ConditionDraft {
-    let says = primary.and_then(|p| {
+pub(crate) fn durable_condition(observed: &ObservedState, primary: Option<&str>) -> ConditionDraft {
+    let primary_status = primary.and_then(|p| {
         observed
             .store
             .status
@@ -121,21 +121,21 @@ pub(crate) fn durable(observed: &Observed, primary: Option<&str>) -> ConditionDr
             .flat_map(|s| &s.instances)
             .find(|e| e.name == p)
     });
-    let alive =
-        primary.is_some_and(|p| pod_ready(observed.pods.iter().find(|pod| pod.name_any() == p)));
-    let abroad = primary.and_then(|p| elsewhere::entry(&observed.store, p));
-    let abroad = abroad
+    let primary_pod_ready =
+        primary.is_some_and(|p| is_pod_ready(observed.pods.iter().find(|pod| pod.name_any() == p)));
+    let remote = primary.and_then(|p| elsewhere::remote_status(&observed.store, p));
+    let remote = remote
         .filter(|e| e.ready == Some(true))
         .and_then(|e| e.durable);
-    match says.and_then(|e| e.durable).filter(|_| alive).or(abroad) {
+    match primary_status.and_then(|e| e.durable).filter(|_| primary_pod_ready).or(remote) {
         Some(true) => {
-            let mut words =
+            let mut message =
                 "commits are acknowledged only after enough synchronous standbys have flushed their WAL".to_owned();
-            if let Some(waits) = eviction_that_waits(observed) {
-                words.push_str("; ");
-                words.push_str(&waits);
+            if let Some(blocker) = blocked_eviction_message(observed) {
+                message.push_str("; ");
+                message.push_str(&blocker);
             }
-            ConditionDraft::new(conditions::DURABLE, true, reasons::AS_SPECIFIED, words)
+            ConditionDraft::new(conditions::DURABLE, true, reasons::AS_SPECIFIED, message)
         }
         Some(false) => ConditionDraft::new(
             conditions::DURABLE,
@@ -157,23 +157,23 @@ pub(crate) fn durable(observed: &Observed, primary: Option<&str>) -> ConditionDr
 }
 
 /// Explains why an instance on a cordoned or otherwise unusable node cannot be evicted yet.
-fn eviction_that_waits(observed: &Observed) -> Option<String> {
-    if observed.makes_spare {
+fn blocked_eviction_message(observed: &ObservedState) -> Option<String> {
+    if observed.adding_temporary_standby {
         return Some(
             "the operator is adding a temporary standby so that a cordoned node can be drained"
                 .to_owned(),
         );
     }
-    if !needs_all(&observed.store) {
+    if !commits_need_all_instances(&observed.store) {
         return None;
     }
-    let closed = |pod: &Pod| {
+    let on_unusable_node = |pod: &Pod| {
         let node = pod.spec.as_ref()?.node_name.as_deref()?;
         let found = observed.nodes.iter().find(|n| n.name == node)?;
         (!found.usable).then(|| (pod.name_any(), node.to_owned()))
     };
-    let (name, node) = observed.pods.iter().find_map(closed)?;
+    let (name, node) = observed.pods.iter().find_map(on_unusable_node)?;
     Some(format!(
-        "{name} cannot be evicted from node {node}, because that would block commits: to drain the node, {SPARE_ONE}"
+        "{name} cannot be evicted from node {node}, because that would block commits: to drain the node, {DRAIN_ADVICE}"
     ))
 }

@@ -19,31 +19,31 @@ use jiff::Timestamp;
 
 use super::declared;
 use super::elsewhere;
-use super::in_force::{Lack, lack};
+use super::in_force::{PendingChange, pending_change};
 use super::instances::Instance;
-use super::kept_volumes::kept_volumes;
-use super::lifecycle::entry;
-use super::observe::Observed;
-use super::outside_copies::Outside;
+use super::kept_volumes::retained_volumes;
+use super::lifecycle::instance_status;
+use super::observe::ObservedState;
+use super::outside_copies::ResidencyViolations;
 use super::pool_capacity;
 use super::primary::Leader;
-use super::retirement::Departures;
+use super::retirement::InstanceRemovals;
 use super::storage;
-use super::validate::Lawful;
-use crate::common::pods::pod_ready;
+use super::validate::ValidatedSpec;
+use crate::common::pods::is_pod_ready;
 use crate::common::settings::Settings;
-use available::{available, durable};
+use available::{available_condition, durable_condition};
 use domicile_api::conditions::ConditionDraft;
 use domicile_api::privacy_data_store::{InstanceStatus, RefusedImage};
 use domicile_rules::placement::Placement;
 
-pub use resting::{deleting, held, paused, stalled, succeeding, waiting};
+pub use resting::{deleting, set_deletion_blocked, paused, stalled, waiting_for_predecessor, waiting_for_node};
 
 /// The operator's part of the store status, without timestamps.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Draft {
+pub struct StatusDraft {
     /// The conditions, in the order in which they appear in the status.
-    pub verdicts: Vec<ConditionDraft>,
+    pub conditions: Vec<ConditionDraft>,
     /// The instance count as `READY/DESIRED`.
     pub summary: Option<String>,
     /// The term of the primary.
@@ -52,7 +52,7 @@ pub struct Draft {
     /// The size of the largest volume.
     pub volume_size: Option<String>,
     /// The retained PVCs of removed instances.
-    pub kept_volumes: Vec<String>,
+    pub retained_volumes: Vec<String>,
     /// The image in the spec, if it has the wrong PostgreSQL major version.
     pub refused_image: Option<RefusedImage>,
     /// The PostgreSQL system identifier, once known.
@@ -63,14 +63,14 @@ pub struct Draft {
 
 /// The inputs for assessing a store that has, or is about to have, a primary.
 #[derive(Clone, Copy)]
-pub struct Situation<'a> {
-    pub observed: &'a Observed,
-    pub lawful: &'a Lawful,
+pub struct AssessmentInput<'a> {
+    pub observed: &'a ObservedState,
+    pub validated: &'a ValidatedSpec,
     pub placement: &'a Placement,
     pub instances: &'a [Instance<'a>],
-    pub outside: &'a Outside,
+    pub violations: &'a ResidencyViolations,
     /// The instances that are being removed.
-    pub departures: &'a Departures,
+    pub departures: &'a InstanceRemovals,
     /// The primary.
     pub leader: Leader<'a>,
     pub settings: &'a Settings,
@@ -78,11 +78,11 @@ pub struct Situation<'a> {
     pub now: Timestamp,
 }
 
-impl Situation<'_> {
+impl AssessmentInput<'_> {
     /// Returns whether both the pod and the instance's own report are ready.
     fn is_ready(&self, instance: &Instance<'_>) -> bool {
-        pod_ready(instance.pod)
-            && entry(self.observed, &instance.name).is_some_and(|e| e.ready == Some(true))
+        is_pod_ready(instance.pod)
+            && instance_status(self.observed, &instance.name).is_some_and(|e| e.ready == Some(true))
     }
 
     fn ready_count(&self) -> usize {
@@ -91,63 +91,63 @@ impl Situation<'_> {
 
     /// Returns the instance count as `READY/DESIRED`.
     fn summary(&self) -> String {
-        format!("{}/{}", self.ready_count(), desired(self.observed))
+        format!("{}/{}", self.ready_count(), desired_instances(self.observed))
     }
 
     /// Returns whether the primary has yet to pick up the image or parameters in the spec.
-    fn leader_changes(&self) -> bool {
+    fn primary_update_pending(&self) -> bool {
         let mut instances = self.instances.iter();
         let leader = instances.find(|i| i.name == self.leader.name);
-        let lack = leader.and_then(|i| lack(self.observed, i, self.settings));
-        lack.is_some_and(|lack| !matches!(lack, Lack::Refused(_)))
+        let pending = leader.and_then(|i| pending_change(self.observed, i, self.settings));
+        pending.is_some_and(|pending| !matches!(pending, PendingChange::Rejected(_)))
     }
 
     /// Returns the operator's fields of each entry in `status.instances`.
     #[must_use]
-    pub fn entries(&self) -> Vec<InstanceStatus> {
-        entries::entries(self)
+    pub fn instance_statuses(&self) -> Vec<InstanceStatus> {
+        entries::instance_statuses(self)
     }
 }
 
 /// Computes the status of a store that has, or is about to have, a primary.
 #[must_use]
-pub fn assess(of: &Situation<'_>) -> Draft {
-    let (observed, leader) = (of.observed, of.leader);
+pub fn assess(input: &AssessmentInput<'_>) -> StatusDraft {
+    let (observed, leader) = (input.observed, input.leader);
     let primary = Some(leader.name);
     let identifier = observed
         .store
         .status
         .as_ref()
         .and_then(|s| s.system_identifier.clone());
-    let mut verdicts = ready::ready(of, &ready::troubles(of)).to_vec();
-    verdicts.extend([
-        available(observed, primary),
-        of.outside.verdict(observed, of.lawful),
-        durable(observed, primary),
+    let mut conditions = ready::ready_conditions(input, &ready::collect_issues(input)).to_vec();
+    conditions.extend([
+        available_condition(observed, primary),
+        input.violations.resident_condition(observed, input.validated),
+        durable_condition(observed, primary),
     ]);
-    verdicts.extend(declared::verdict(observed, leader, of.leader_changes()));
-    verdicts.extend(pool_capacity::condition(&observed.store));
-    Draft {
-        verdicts,
-        summary: Some(of.summary()),
+    conditions.extend(declared::declared_condition(observed, leader, input.primary_update_pending()));
+    conditions.extend(pool_capacity::condition(&observed.store));
+    StatusDraft {
+        conditions,
+        summary: Some(input.summary()),
         term: Some(leader.term),
         primary: Some(leader.name.to_owned()),
-        volume_size: storage::largest(observed).map(str::to_owned),
-        kept_volumes: kept_volumes(observed, of.lawful, of.instances, leader),
+        volume_size: storage::largest_size(observed).map(str::to_owned),
+        retained_volumes: retained_volumes(observed, input.validated, input.instances, leader),
         refused_image: observed.refused_image.clone(),
         system_identifier: identifier
-            .or_else(|| entry(observed, leader.name)?.system_identifier.clone())
+            .or_else(|| instance_status(observed, leader.name)?.system_identifier.clone())
             .or_else(|| {
-                elsewhere::entry(&observed.store, leader.name)?
+                elsewhere::remote_status(&observed.store, leader.name)?
                     .system_identifier
                     .clone()
             })
-            .or_else(|| elsewhere::database(&observed.store)),
-        instances: of.entries(),
+            .or_else(|| elsewhere::bootstrap_system_identifier(&observed.store)),
+        instances: input.instance_statuses(),
     }
 }
 
 /// Returns the desired number of instances in this cluster.
-pub(super) fn desired(observed: &Observed) -> i32 {
+pub(super) fn desired_instances(observed: &ObservedState) -> i32 {
     observed.store.spec.instances()
 }

@@ -12,20 +12,20 @@ use domicile_api::instance_status::Status;
 use domicile_api::names;
 
 /// Kept short because reconciliation waits for the response.
-const PATIENCE: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// A status takes a few hundred bytes per instance.
-const LARGEST: usize = 64 << 10;
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
 
 /// Fetches the status of the instance at `address`, waiting at most [`REQUEST_TIMEOUT`].
-pub async fn ask(address: IpAddr) -> anyhow::Result<Status> {
-    let to = SocketAddr::new(address, names::HTTP_PORT);
-    tokio::time::timeout(PATIENCE, get(to))
+pub async fn fetch_status(address: IpAddr) -> anyhow::Result<Status> {
+    let endpoint = SocketAddr::new(address, names::HTTP_PORT);
+    tokio::time::timeout(REQUEST_TIMEOUT, get_status(endpoint))
         .await
-        .with_context(|| format!("timed out after {PATIENCE:?} waiting for the instance status"))?
+        .with_context(|| format!("timed out after {REQUEST_TIMEOUT:?} waiting for the instance status"))?
 }
 
-async fn get(to: SocketAddr) -> anyhow::Result<Status> {
-    crate::common::ask::ask(to, "/status", LARGEST).await
+async fn get_status(endpoint: SocketAddr) -> anyhow::Result<Status> {
+    crate::common::ask::get_json(endpoint, "/status", MAX_RESPONSE_BYTES).await
 }
 
 #[cfg(test)]
@@ -42,19 +42,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_status_is_read_and_anything_else_is_an_error() {
+    async fn parses_status_and_rejects_other_responses() {
         let status = Status {
             instance: "s-1".into(),
             ..Status::default()
         };
-        let said = status.clone();
+        let response = status.clone();
         let app = Router::new().route(
             "/status",
-            route(move || async move { axum::Json(said.clone()) }),
+            route(move || async move { axum::Json(response.clone()) }),
         );
-        assert_eq!(get(serve(app).await).await.unwrap(), status);
-        let app = Router::new().route("/status", route(|| async { "{}x".repeat(LARGEST) }));
-        assert!(get(serve(app).await).await.is_err());
-        assert!(get(serve(Router::new()).await).await.is_err());
+        assert_eq!(get_status(serve(app).await).await.unwrap(), status);
+        let app = Router::new().route("/status", route(|| async { "{}x".repeat(MAX_RESPONSE_BYTES) }));
+        assert!(get_status(serve(app).await).await.is_err());
+        assert!(get_status(serve(Router::new()).await).await.is_err());
     }
 }

@@ -6,14 +6,14 @@
 use anyhow::Context as _;
 use serde_json::{Map, Value};
 
-use crate::common::envelopes::{KeptEnvelopes, entry_key};
+use crate::common::envelopes::{StoredEnvelopes, entry_key};
 use crate::common::keyring::Keyring;
 use domicile_rules::residency::attestation::Body;
 use domicile_rules::residency::attestation::chain::{self, BUDGET, ChainTail};
 use domicile_rules::residency::attestation::seal::{Envelope, PublicKey};
 
-impl KeptEnvelopes {
-    fn entry(&self, key: &str) -> anyhow::Result<Envelope> {
+impl StoredEnvelopes {
+    fn parse_entry(&self, key: &str) -> anyhow::Result<Envelope> {
         let text = self.entries.get(key);
         let text = text.with_context(|| format!("entry {key} is missing"))?;
         serde_json::from_str(text).with_context(|| format!("failed to parse entry {key}"))
@@ -23,33 +23,33 @@ impl KeptEnvelopes {
     /// chain.
     ///
     /// A new entry links only to the last one, so verifying the rest is left to auditors.
-    fn tail(&self, keyring: &Keyring) -> anyhow::Result<Option<ChainTail>> {
+    fn verified_tail(&self, keyring: &Keyring) -> anyhow::Result<Option<ChainTail>> {
         let Some(last) = self.entries.keys().next_back() else {
             return Ok(None);
         };
-        let envelope = self.entry(last)?;
-        let statement = envelope.open(&self.public(&envelope, keyring)?)?;
+        let envelope = self.parse_entry(last)?;
+        let statement = envelope.open(&self.public_key(&envelope, keyring)?)?;
         anyhow::ensure!(
             *last == entry_key(statement.sequence),
             "entry {last} has the wrong sequence number {}",
             statement.sequence
         );
-        let before = match &statement.content {
+        let full_tail = match &statement.content {
             Body::Full(_) => None,
             Body::Same(full) => {
-                let full = self.entry(&entry_key(full.sequence))?;
-                let said = full.open(&self.public(&full, keyring)?)?;
-                Some(ChainTail::after(None, &full, &said)?)
+                let full = self.parse_entry(&entry_key(full.sequence))?;
+                let full_statement = full.open(&self.public_key(&full, keyring)?)?;
+                Some(ChainTail::after(None, &full, &full_statement)?)
             }
         };
         Ok(Some(ChainTail::after(
-            before.as_ref(),
+            full_tail.as_ref(),
             &envelope,
             &statement,
         )?))
     }
 
-    fn public(&self, envelope: &Envelope, keyring: &Keyring) -> anyhow::Result<PublicKey> {
+    fn public_key(&self, envelope: &Envelope, keyring: &Keyring) -> anyhow::Result<PublicKey> {
         if let Some(key) = keyring.get(envelope.keyid()) {
             return Ok(key.public());
         }
@@ -62,54 +62,54 @@ impl KeptEnvelopes {
 
 /// The point from which a chain continues.
 #[derive(Debug, Default)]
-pub(super) struct Footing {
+pub(super) struct ResumePoint {
     pub(super) tail: Option<ChainTail>,
     /// An explanation to include in the next entry.
     pub(super) note: Option<String>,
     /// Whether the stored entries are discarded.
-    pub(super) anew: bool,
+    pub(super) discard_stored: bool,
     /// Whether to emit a warning event.
-    pub(super) alarm: bool,
+    pub(super) warn: bool,
 }
 
 /// Decides where the chain continues. The stored tail is used only if it is the entry that this
 /// process wrote last, or a later one.
-pub(super) fn footing(
-    kept: Option<&KeptEnvelopes>,
+pub(super) fn find_resume_point(
+    stored: Option<&StoredEnvelopes>,
     remembered: Option<ChainTail>,
     keyring: &Keyring,
-) -> Footing {
-    let found = kept.map_or(Ok(None), |k| k.tail(keyring));
-    let broken = |note: String, tail: Option<ChainTail>| Footing {
+) -> ResumePoint {
+    let stored_tail = stored.map_or(Ok(None), |k| k.verified_tail(keyring));
+    let broken = |note: String, tail: Option<ChainTail>| ResumePoint {
         tail,
         note: Some(note),
-        anew: true,
-        alarm: true,
+        discard_stored: true,
+        warn: true,
     };
-    match (found, remembered) {
-        (Err(why), remembered) => broken(
-            format!("the earlier attestations failed verification and were discarded: {why:#}"),
+    match (stored_tail, remembered) {
+        (Err(error), remembered) => broken(
+            format!("the earlier attestations failed verification and were discarded: {error:#}"),
             remembered,
         ),
-        (Ok(None), None) => Footing {
+        (Ok(None), None) => ResumePoint {
             note: Some("no earlier attestations were found".to_owned()),
-            ..Footing::default()
+            ..ResumePoint::default()
         },
         (Ok(None), Some(remembered)) => broken(
             "the earlier attestations were deleted".to_owned(),
             Some(remembered),
         ),
-        (Ok(Some(tail)), None) => Footing {
+        (Ok(Some(tail)), None) => ResumePoint {
             tail: Some(tail),
-            ..Footing::default()
+            ..ResumePoint::default()
         },
         (Ok(Some(tail)), Some(remembered)) => {
             let same = tail.sequence == remembered.sequence && tail.hash == remembered.hash;
             let later = tail.sequence > remembered.sequence && keyring.get(&tail.key).is_some();
             if same || later {
-                Footing {
+                ResumePoint {
                     tail: Some(tail),
-                    ..Footing::default()
+                    ..ResumePoint::default()
                 }
             } else {
                 let note = format!(
@@ -125,28 +125,28 @@ pub(super) fn footing(
 
 /// Returns the ConfigMap data patch that adds an entry, prunes the entries that no longer fit, and
 /// keeps the public keys of the remaining entries.
-pub(super) fn changes(
-    kept: Option<&KeptEnvelopes>,
-    anew: bool,
+pub(super) fn append_patch(
+    stored: Option<&StoredEnvelopes>,
+    discard_stored: bool,
     (key, text): (String, String),
     signer: &PublicKey,
 ) -> Map<String, Value> {
-    let nothing = KeptEnvelopes::default();
-    let kept = kept.unwrap_or(&nothing);
-    let full = |text: &String| {
+    let empty = StoredEnvelopes::default();
+    let stored = stored.unwrap_or(&empty);
+    let is_full_entry = |text: &String| {
         let envelope = serde_json::from_str::<Envelope>(text).ok();
-        let said = envelope.and_then(|e| e.read().ok());
-        said.is_some_and(|s| matches!(s.content, Body::Full(_)))
+        let statement = envelope.and_then(|e| e.read().ok());
+        statement.is_some_and(|s| matches!(s.content, Body::Full(_)))
     };
-    let sizes: Vec<(usize, bool)> = kept
+    let sizes: Vec<(usize, bool)> = stored
         .entries
         .iter()
-        .map(|(k, t)| (k.len() + t.len(), full(t)))
+        .map(|(k, t)| (k.len() + t.len(), is_full_entry(t)))
         .collect();
-    let gone = if anew {
+    let prune_count = if discard_stored {
         sizes.len()
     } else {
-        chain::surplus(&sizes, kept.adding(&key, &text, signer), BUDGET)
+        chain::surplus(&sizes, stored.bytes_needed(&key, &text, signer), BUDGET)
     };
-    kept.changes(gone, (key, text), signer)
+    stored.append_patch(prune_count, (key, text), signer)
 }

@@ -22,18 +22,18 @@ use jiff::Timestamp;
 use kube::runtime::events::{Event, EventType};
 use kube::{Api, Resource, ResourceExt};
 
-use super::observe::Observed;
-use super::stores::Stores;
-use crate::common::context::{Context, bounded, words};
-use crate::common::envelopes::{EnvelopesMap, KeptEnvelopes, NotOurs, entry_key, outrun};
+use super::observe::ObservedState;
+use super::stores::StoreControllerState;
+use crate::common::context::{Context, call_api, format_error};
+use crate::common::envelopes::{EnvelopeConfigMap, StoredEnvelopes, ForeignConfigMapError, entry_key, is_concurrent_write};
 use crate::common::keyring::{self, Keyring};
-use crate::common::owned_objects::short;
+use crate::common::owned_objects::truncate_note;
 use domicile_api::conditions::{self, ConditionDraft, event_reasons, reasons};
 use domicile_api::{labels, names};
 use domicile_rules::residency::attestation::chain::{self, ChainTail, Maker};
 use domicile_rules::residency::attestation::seal::{Envelope, NamedKey, PublicKey};
 use domicile_rules::residency::attestation::{Content, StoreRef};
-use kept::{Footing, changes, footing};
+use kept::{ResumePoint, append_patch, find_resume_point};
 
 /// The in-memory state of the attestation chains.
 #[derive(Default)]
@@ -43,68 +43,68 @@ pub struct Attestor {
 }
 
 impl Attestor {
-    fn with<T>(&self, act: impl FnOnce(&mut HashMap<(String, String), ChainTail>) -> T) -> T {
-        act(&mut self.tails.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with_tails<T>(&self, f: impl FnOnce(&mut HashMap<(String, String), ChainTail>) -> T) -> T {
+        f(&mut self.tails.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
 /// Writes an attestation if one is due, and returns the `Attested` condition. Returns `None` in a
 /// terminating namespace.
 pub async fn attest(
-    stores: &Stores,
-    observed: &Observed,
+    stores: &StoreControllerState,
+    observed: &ObservedState,
     now: Timestamp,
 ) -> Option<ConditionDraft> {
-    if observed.namespace_ending {
+    if observed.namespace_terminating {
         // No objects can be created, and the ConfigMap is deleted with the namespace.
         return None;
     }
-    let store = Store::of(stores, observed);
-    Some(match store.attest(now).await {
+    let writer = AttestationWriter::new(stores, observed);
+    Some(match writer.attest(now).await {
         Ok(()) => ConditionDraft::new(
             conditions::ATTESTED,
             true,
             reasons::AS_SPECIFIED,
             format!(
                 "signed attestations are stored in ConfigMap {}",
-                store.map.name
+                writer.config_map.name
             ),
         ),
         Err(error) => {
-            let said = words(&error);
-            tracing::warn!(store = %store.name, namespace = %store.namespace, error = said, "failed to write a residency attestation");
-            let reason = if error.is::<NotOurs>() {
+            let message = format_error(&error);
+            tracing::warn!(store = %writer.name, namespace = %writer.namespace, error = message, "failed to write a residency attestation");
+            let reason = if error.is::<ForeignConfigMapError>() {
                 reasons::NAME_TAKEN
             } else {
                 reasons::NOT_ATTESTED
             };
-            ConditionDraft::new(conditions::ATTESTED, false, reason, said)
+            ConditionDraft::new(conditions::ATTESTED, false, reason, message)
         }
     })
 }
 
 /// Writes the attestation of one store during one reconciliation.
-struct Store<'a> {
+struct AttestationWriter<'a> {
     ctx: &'a Context,
     attestor: &'a Attestor,
-    observed: &'a Observed,
+    observed: &'a ObservedState,
     namespace: String,
     name: String,
-    map: EnvelopesMap,
+    config_map: EnvelopeConfigMap,
 }
 
-impl<'a> Store<'a> {
-    fn of(stores: &'a Stores, observed: &'a Observed) -> Self {
+impl<'a> AttestationWriter<'a> {
+    fn new(stores: &'a StoreControllerState, observed: &'a ObservedState) -> Self {
         let name = observed.store.name_any();
         let namespace = observed.store.namespace().unwrap_or_default();
         Self {
             ctx: &stores.ctx,
             attestor: &stores.attestor,
             observed,
-            map: EnvelopesMap {
+            config_map: EnvelopeConfigMap {
                 api: Api::namespaced(stores.ctx.client.clone(), &namespace),
                 name: names::attestations(&name),
-                of: (labels::ATTESTATIONS_OF, name.clone()),
+                owner_label: (labels::ATTESTATIONS_OF, name.clone()),
             },
             namespace,
             name,
@@ -116,17 +116,17 @@ impl<'a> Store<'a> {
     }
 
     async fn attest(&self, now: Timestamp) -> anyhow::Result<()> {
-        let reports = evidence::reports(self.observed).await;
-        let content = evidence::content(self.observed, reports);
+        let reports = evidence::fetch_reports(self.observed).await;
+        let content = evidence::attestation_content(self.observed, reports);
         // The cached tail lets most reconciliations skip reading the ConfigMap and the keys.
-        let last = self.attestor.with(|t| t.get(&self.key()).cloned());
+        let last = self.attestor.with_tails(|t| t.get(&self.key()).cloned());
         if last.is_some() && !chain::due(last.as_ref(), &content, now) {
             return Ok(());
         }
-        let keyring = keyring::read(&self.ctx.client, &self.ctx.namespace).await?;
+        let keyring = keyring::load_or_create(&self.ctx.client, &self.ctx.namespace).await?;
         match self.append(&keyring, &content, now).await {
-            Err(error) if outrun(&error) => self.append(&keyring, &content, now).await,
-            done => done,
+            Err(error) if is_concurrent_write(&error) => self.append(&keyring, &content, now).await,
+            result => result,
         }
     }
 
@@ -137,23 +137,23 @@ impl<'a> Store<'a> {
         content: &Content,
         now: Timestamp,
     ) -> anyhow::Result<()> {
-        let kept = self.map.read("store").await?;
-        let remembered = self.attestor.with(|t| t.get(&self.key()).cloned());
-        let Footing {
+        let stored = self.config_map.read("store").await?;
+        let remembered = self.attestor.with_tails(|t| t.get(&self.key()).cloned());
+        let ResumePoint {
             tail,
             note,
-            anew,
-            alarm,
-        } = footing(kept.as_ref(), remembered, keyring);
+            discard_stored,
+            warn: warning,
+        } = find_resume_point(stored.as_ref(), remembered, keyring);
         if note.is_none() && !chain::due(tail.as_ref(), content, now) {
             // Another operator process, usually the previous leader, has already written this
             // attestation.
             if let Some(tail) = tail {
-                self.attestor.with(|t| t.insert(self.key(), tail));
+                self.attestor.with_tails(|t| t.insert(self.key(), tail));
             }
             return Ok(());
         }
-        let (signer, lost) = match tail.as_ref().map(|t| t.key.as_str()) {
+        let (signer, missing_key_note) = match tail.as_ref().map(|t| t.key.as_str()) {
             Some(key) => match keyring.get(key) {
                 Some(signer) => (signer, None),
                 None => (
@@ -166,14 +166,14 @@ impl<'a> Store<'a> {
             },
             None => (keyring.current(), None),
         };
-        let introduces = (signer.public() != keyring.current().public())
+        let next_key = (signer.public() != keyring.current().public())
             .then(|| NamedKey::from(&keyring.current().public()));
-        let alarms: Vec<String> = [alarm.then(|| note.clone()).flatten(), lost.clone()]
+        let warnings: Vec<String> = [warning.then(|| note.clone()).flatten(), missing_key_note.clone()]
             .into_iter()
             .flatten()
             .collect();
-        let notes: Vec<String> = [note, lost].into_iter().flatten().collect();
-        let maker = Maker {
+        let notes: Vec<String> = [note, missing_key_note].into_iter().flatten().collect();
+        let metadata = Maker {
             program: concat!("domicile ", env!("CARGO_PKG_VERSION")).to_owned(),
             operator: self.ctx.identity.clone(),
             store: StoreRef {
@@ -184,10 +184,10 @@ impl<'a> Store<'a> {
             now,
         };
         let note = (!notes.is_empty()).then(|| notes.join("; "));
-        let statement = chain::next(tail.as_ref(), content.clone(), maker, note, introduces);
+        let statement = chain::next(tail.as_ref(), content.clone(), metadata, note, next_key);
         let envelope = signer.sign(&statement)?;
         let tail = ChainTail::after(tail.as_ref(), &envelope, &statement)?;
-        self.write(kept.as_ref(), anew, &envelope, &signer.public(), &tail)
+        self.write_entry(stored.as_ref(), discard_stored, &envelope, &signer.public(), &tail)
             .await?;
         // The log holds a second copy of the hash, which lets an auditor detect a truncated chain.
         // Auditors filter the log by this exact message (docs/attestations.md): do not reword it.
@@ -195,44 +195,44 @@ impl<'a> Store<'a> {
             store = %self.name, namespace = %self.namespace, sequence = tail.sequence, hash = %tail.hash,
             verdict = %content.verdict, "attested"
         );
-        self.attestor.with(|t| t.insert(self.key(), tail));
-        for alarm in alarms {
-            self.warn(alarm).await;
+        self.attestor.with_tails(|t| t.insert(self.key(), tail));
+        for warning in warnings {
+            self.warn_chain_broken(warning).await;
         }
         Ok(())
     }
 
-    async fn write(
+    async fn write_entry(
         &self,
-        kept: Option<&KeptEnvelopes>,
-        anew: bool,
+        stored: Option<&StoredEnvelopes>,
+        discard_stored: bool,
         envelope: &Envelope,
         key: &PublicKey,
         tail: &ChainTail,
     ) -> anyhow::Result<()> {
         let text = serde_json::to_string(envelope)?;
-        let data = changes(kept, anew, (entry_key(tail.sequence), text), key);
-        self.map.write(kept, data).await
+        let data = append_patch(stored, discard_stored, (entry_key(tail.sequence), text), key);
+        self.config_map.write(stored, data).await
     }
 
     /// Logs a broken chain and emits a warning event.
-    async fn warn(&self, what: String) {
-        tracing::warn!(store = %self.name, namespace = %self.namespace, error = what, "the attestation chain is broken");
+    async fn warn_chain_broken(&self, message: String) {
+        tracing::warn!(store = %self.name, namespace = %self.namespace, error = message, "the attestation chain is broken");
         let event = Event {
             type_: EventType::Warning,
             reason: event_reasons::ATTESTATIONS_BROKEN.to_owned(),
-            note: Some(short(&what)),
+            note: Some(truncate_note(&message)),
             action: "Attest".to_owned(),
             secondary: None,
         };
         let reference = self.observed.store.object_ref(&());
-        let written = bounded(
+        let result = call_api(
             "create the event",
             self.ctx.recorder.publish(&event, &reference),
         )
         .await;
-        if let Err(error) = written {
-            tracing::warn!(store = %self.name, namespace = %self.namespace, error = words(&error), "failed to record a \
+        if let Err(error) = result {
+            tracing::warn!(store = %self.name, namespace = %self.namespace, error = format_error(&error), "failed to record a \
                  Kubernetes event");
         }
     }

@@ -24,13 +24,13 @@ use kube::ResourceExt;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::super::assess::{Situation, available};
-use super::super::lifecycle::populate;
-use super::super::outside_copies::GRACE;
-use super::super::plan::decide;
+use super::super::assess::{AssessmentInput, available};
+use super::super::lifecycle::ensure_pvc_and_pod;
+use super::super::outside_copies::FENCE_GRACE_PERIOD;
+use super::super::plan::build_plan_basis;
 use super::super::primary::{self, Leader};
-use super::super::retirement::Departures;
-use super::super::step::{Object, Step};
+use super::super::retirement::InstanceRemovals;
+use super::super::step::{ObjectKind, Step};
 use super::world::{World, settings};
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::labels;
@@ -39,83 +39,83 @@ use domicile_api::residency_policy::Data;
 use domicile_rules::residency::NodeFacts;
 
 /// The minimum number of non-trivial states in a regular run.
-const CASES: u64 = 20_000;
+const DEFAULT_STATES: u64 = 20_000;
 /// The minimum number of non-trivial states in a soak run.
-const MANY_CASES: u64 = 100_000;
+const SOAK_STATES: u64 = 100_000;
 
 /// Counts the situations that the random cases have covered.
 #[derive(Clone, Copy, Debug, Default)]
-struct Count {
+struct Coverage {
     /// All generated cases.
     cases: u64,
     /// States in which an object was created or withheld, a violation was found, or an election had
     /// an ineligible voter. The follow-up states after the grace period and after fencing the
     /// primary also count.
-    at_stake: u64,
+    non_trivial: u64,
     /// Pods and PVCs that were created.
-    made: u64,
+    created: u64,
     /// Cases in which the policy or the nodes prevented the creation of an instance.
     withheld: u64,
     /// Cases with a pod that had moved to a forbidden location and had to be fenced.
-    outside: u64,
+    violating: u64,
     /// Cases with a pod that a rule change forbade in place, and that kept running.
-    forbidden: u64,
+    tolerated: u64,
     /// Cases with compliant pods that had to keep running, and no violation to enforce.
-    inside: u64,
+    compliant: u64,
     /// Elections with a voter that may not be the primary in its location.
     elections: u64,
     /// Elections that promoted an instance.
     promoted: u64,
     /// Elections without an eligible candidate.
-    down: u64,
+    no_candidate: u64,
 }
 
-impl Count {
-    fn add(&mut self, o: &Self) {
-        for (mine, other) in [
-            (&mut self.cases, o.cases),
-            (&mut self.at_stake, o.at_stake),
-            (&mut self.made, o.made),
-            (&mut self.withheld, o.withheld),
-            (&mut self.outside, o.outside),
-            (&mut self.forbidden, o.forbidden),
-            (&mut self.inside, o.inside),
-            (&mut self.elections, o.elections),
-            (&mut self.promoted, o.promoted),
-            (&mut self.down, o.down),
+impl Coverage {
+    fn add(&mut self, rhs: &Self) {
+        for (total, other) in [
+            (&mut self.cases, rhs.cases),
+            (&mut self.non_trivial, rhs.non_trivial),
+            (&mut self.created, rhs.created),
+            (&mut self.withheld, rhs.withheld),
+            (&mut self.violating, rhs.violating),
+            (&mut self.tolerated, rhs.tolerated),
+            (&mut self.compliant, rhs.compliant),
+            (&mut self.elections, rhs.elections),
+            (&mut self.promoted, rhs.promoted),
+            (&mut self.no_candidate, rhs.no_candidate),
         ] {
-            *mine += other;
+            *total += other;
         }
     }
 }
 
 /// The residency state of an instance whose location is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stand {
+enum ResidencyState {
     /// The instance is in a permitted region.
-    Inside,
+    Compliant,
     /// The instance's node has been relabeled into a forbidden region, or its volume is in one.
-    Elsewhere,
+    Moved,
     /// The instance has not moved, but a rule change forbids its location.
-    Forbidden,
+    RuleChanged,
 }
 
 /// An independent implementation of the residency rules, which provides the expected results.
-struct Truth<'a> {
+struct Oracle<'a> {
     world: &'a World,
     leader: Option<String>,
 }
 
-impl<'a> Truth<'a> {
-    fn of(world: &'a World) -> Self {
-        let leader = primary::of(&world.seen.store).map(|l| l.name.to_owned());
+impl<'a> Oracle<'a> {
+    fn new(world: &'a World) -> Self {
+        let leader = primary::current(&world.observed.store).map(|l| l.name.to_owned());
         Self { world, leader }
     }
 
     /// Returns whether all policies that apply to the store exist.
-    fn judged(&self) -> bool {
-        let named = self.world.seen.namespace_labels.get(labels::RESIDENCY);
-        self.world.seen.policy.is_some() && (named.is_none() || self.world.seen.ceiling.is_some())
+    fn has_policies(&self) -> bool {
+        let namespace_policy = self.world.observed.namespace_labels.get(labels::RESIDENCY);
+        self.world.observed.policy.is_some() && (namespace_policy.is_none() || self.world.observed.namespace_policy.is_some())
     }
 
     fn permits(&self, data: Data, region: &str) -> bool {
@@ -123,16 +123,16 @@ impl<'a> Truth<'a> {
             let permits = policy.spec.permits.iter().filter(|p| p.data == data);
             permits.flat_map(|p| &p.regions).any(|r| r == region)
         };
-        let policy = self.world.seen.policy.as_deref();
-        policy.is_some_and(listed) && self.world.seen.ceiling.as_deref().is_none_or(listed)
+        let policy = self.world.observed.policy.as_deref();
+        policy.is_some_and(listed) && self.world.observed.namespace_policy.as_deref().is_none_or(listed)
     }
 
     /// Returns the Region that matches this node, if exactly one does.
     fn region(&self, node: &NodeFacts) -> Option<String> {
-        let claims = self.world.seen.regions.iter().filter(|region| {
-            let wanted = &region.spec.nodes;
-            let provider = wanted.provider_id_prefix.as_deref();
-            wanted
+        let matching = self.world.observed.regions.iter().filter(|region| {
+            let selector = &region.spec.nodes;
+            let provider = selector.provider_id_prefix.as_deref();
+            selector
                 .labels
                 .iter()
                 .all(|(k, v)| node.labels.get(k) == Some(v))
@@ -142,42 +142,42 @@ impl<'a> Truth<'a> {
                         .is_some_and(|id| id.starts_with(p))
                 })
         });
-        let names: Vec<String> = claims.map(|r| r.name_any()).collect();
+        let names: Vec<String> = matching.map(|r| r.name_any()).collect();
         (names.len() == 1).then(|| names.concat())
     }
 
     fn node(&self, name: &str) -> Option<&NodeFacts> {
-        self.world.seen.nodes.iter().find(|n| n.name == name)
+        self.world.observed.nodes.iter().find(|n| n.name == name)
     }
 
-    fn alone(&self) -> bool {
-        let placement = &self.world.seen.store.spec.placement;
+    fn is_single_instance(&self) -> bool {
+        let placement = &self.world.observed.store.spec.placement;
         placement.iter().map(|p| p.instances).sum::<i32>() < 2
     }
 
     /// Returns the data categories under which an instance may be permitted. One permitted category
     /// is enough.
-    fn kinds(&self, instance: &str) -> &'static [Data] {
+    fn data_categories(&self, instance: &str) -> &'static [Data] {
         if self.leader.as_deref() == Some(instance) {
             &[Data::Primary]
-        } else if self.alone() {
+        } else if self.is_single_instance() {
             &[Data::Primary, Data::Standby]
         } else {
             &[Data::Standby]
         }
     }
 
-    fn may_be_on(&self, node: &NodeFacts, kinds: &[Data]) -> bool {
+    fn is_permitted_on(&self, node: &NodeFacts, categories: &[Data]) -> bool {
         let region = self.region(node);
-        region.is_some_and(|r| kinds.iter().any(|data| self.permits(*data, &r)))
+        region.is_some_and(|r| categories.iter().any(|data| self.permits(*data, &r)))
     }
 
     /// Returns whether the node still matches the pod's node affinity, ignoring the verified region
     /// label.
-    fn shows_the_same(&self, instance: &str, node: &NodeFacts) -> bool {
+    fn still_matches_affinity(&self, instance: &str, node: &NodeFacts) -> bool {
         let pod = self
             .world
-            .seen
+            .observed
             .pods
             .iter()
             .find(|p| p.name_any() == instance);
@@ -186,10 +186,10 @@ impl<'a> Truth<'a> {
         let required = &affinity["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
         let terms = required["nodeSelectorTerms"].as_array();
         terms.into_iter().flatten().any(|term| {
-            let all = term["matchExpressions"].as_array().unwrap();
-            let shown = all.iter().filter(|e| e["key"] != labels::NODE_REGION);
-            shown.clone().count() > 0
-                && shown.into_iter().all(|e| {
+            let expressions = term["matchExpressions"].as_array().unwrap();
+            let node_expressions = expressions.iter().filter(|e| e["key"] != labels::NODE_REGION);
+            node_expressions.clone().count() > 0
+                && node_expressions.into_iter().all(|e| {
                     let value = node.labels.get(e["key"].as_str().unwrap());
                     value.is_some_and(|v| e["values"][0] == *v)
                 })
@@ -198,41 +198,41 @@ impl<'a> Truth<'a> {
 
     /// Returns the residency state of an instance, based on its node and the nodes that can reach
     /// its volume, or `None` if its location is unknown.
-    fn stands(&self, instance: &str) -> Option<Stand> {
-        let node = self.node(&bound_to(self.world, instance)?)?;
-        let kinds = self.kinds(instance);
+    fn residency_state(&self, instance: &str) -> Option<ResidencyState> {
+        let node = self.node(&node_of(self.world, instance)?)?;
+        let categories = self.data_categories(instance);
         self.region(node)?;
-        if !self.may_be_on(node, kinds) {
-            let same = self.shows_the_same(instance, node);
-            return Some(if same {
-                Stand::Forbidden
+        if !self.is_permitted_on(node, categories) {
+            let unchanged = self.still_matches_affinity(instance, node);
+            return Some(if unchanged {
+                ResidencyState::RuleChanged
             } else {
-                Stand::Elsewhere
+                ResidencyState::Moved
             });
         }
-        let volume = self.world.seen.volumes.get(instance);
-        let Some(only) = volume.and_then(|v| v.affinity.as_ref()) else {
-            return Some(Stand::Inside);
+        let volume = self.world.observed.volumes.get(instance);
+        let Some(pinned) = volume.and_then(|v| v.affinity.as_ref()) else {
+            return Some(ResidencyState::Compliant);
         };
         // In these tests, a volume is pinned to at most one node.
-        let only = only.iter().flatten().flat_map(|r| &r.values);
-        let nodes: Vec<&NodeFacts> = only.filter_map(|n| self.node(n)).collect();
-        let outside = |n: &&NodeFacts| self.region(n).is_some() && !self.may_be_on(n, kinds);
-        Some(if !nodes.is_empty() && nodes.iter().all(outside) {
-            Stand::Elsewhere
+        let pinned = pinned.iter().flatten().flat_map(|r| &r.values);
+        let nodes: Vec<&NodeFacts> = pinned.filter_map(|n| self.node(n)).collect();
+        let is_forbidden = |n: &&NodeFacts| self.region(n).is_some() && !self.is_permitted_on(n, categories);
+        Some(if !nodes.is_empty() && nodes.iter().all(is_forbidden) {
+            ResidencyState::Moved
         } else {
-            Stand::Inside
+            ResidencyState::Compliant
         })
     }
 }
 
-fn bound_to(world: &World, instance: &str) -> Option<String> {
-    let pod = world.seen.pods.iter().find(|p| p.name_any() == instance)?;
+fn node_of(world: &World, instance: &str) -> Option<String> {
+    let pod = world.observed.pods.iter().find(|p| p.name_any() == instance)?;
     pod.spec.as_ref()?.node_name.clone()
 }
 
 /// The parts of a plan that are relevant to residency.
-struct Decision {
+struct PartialPlan {
     /// The steps that record the primary, enforce the policy, and create pods and PVCs.
     steps: Vec<Step>,
     primary: String,
@@ -241,91 +241,91 @@ struct Decision {
     available: ConditionDraft,
 }
 
-impl Decision {
+impl PartialPlan {
     /// Returns `None` if the operator leaves the store's instances untouched.
-    fn of(world: &World) -> Option<Self> {
-        let observed = &world.seen;
-        let decided = decide(observed, world.now).ok()?;
+    fn compute(world: &World) -> Option<Self> {
+        let observed = &world.observed;
+        let basis = build_plan_basis(observed, world.now).ok()?;
         let leader = Leader {
-            name: &decided.primary,
-            term: decided.term,
+            name: &basis.primary,
+            term: basis.term,
         };
-        let lawful = &decided.lawful;
-        let mut steps: Vec<Step> = decided.first.clone().into_iter().collect();
-        decided
-            .outside
-            .stop(observed, leader, world.now, &mut steps);
-        decided.outside.mark(observed, world.now, &mut steps);
-        for instance in &decided.instances {
-            populate(observed, lawful, instance, leader, &settings(), &mut steps);
+        let validated = &basis.validated;
+        let mut steps: Vec<Step> = basis.record_primary.clone().into_iter().collect();
+        basis
+            .violations
+            .plan_fencing(observed, leader, world.now, &mut steps);
+        basis.violations.plan_pvc_annotations(observed, world.now, &mut steps);
+        for instance in &basis.instances {
+            ensure_pvc_and_pod(observed, validated, instance, leader, &settings(), &mut steps);
         }
-        let instances = &decided.instances;
-        let departures = Departures::of(
+        let instances = &basis.instances;
+        let removals = InstanceRemovals::compute(
             observed,
-            lawful,
-            &decided.placement,
+            validated,
+            &basis.placement,
             instances,
-            &decided.outside,
+            &basis.violations,
             leader,
         );
         Some(Self {
             steps,
-            instances: Situation {
+            instances: AssessmentInput {
                 observed,
-                lawful,
-                placement: &decided.placement,
+                validated,
+                placement: &basis.placement,
                 instances,
-                outside: &decided.outside,
-                departures: &departures,
+                violations: &basis.violations,
+                departures: &removals,
                 leader,
                 settings: &settings(),
                 now: world.now,
             }
-            .entries(),
-            resident: decided.outside.verdict(observed, lawful),
-            available: available::available(observed, Some(leader.name)),
-            primary: decided.primary,
+            .instance_statuses(),
+            resident: basis.violations.resident_condition(observed, validated),
+            available: available::available_condition(observed, Some(leader.name)),
+            primary: basis.primary,
         })
     }
 
-    fn words(&self) -> Vec<String> {
-        self.steps.iter().filter_map(telling).collect()
+    fn describe_steps(&self) -> Vec<String> {
+        self.steps.iter().filter_map(describe_placement_step).collect()
     }
 }
 
 /// Describes a step if it records the primary, reports a fencing, or creates a pod or PVC.
-fn telling(step: &Step) -> Option<String> {
-    let told = matches!(step, Step::Tell { reason, .. } if *reason == reasons::FENCED);
-    let made = matches!(step, Step::Create(Object::Pod | Object::Claim, _));
-    let named = matches!(step, Step::RecordPrimary { .. });
-    (told || made || named).then(|| step.to_string())
+fn describe_placement_step(step: &Step) -> Option<String> {
+    let reports_fencing = matches!(step, Step::EmitEvent { reason, .. } if *reason == reasons::FENCED);
+    let creates_instance = matches!(step, Step::Create(ObjectKind::Pod | ObjectKind::Claim, _));
+    let records_primary = matches!(step, Step::RecordPrimary { .. });
+    (reports_fencing || creates_instance || records_primary).then(|| step.to_string())
 }
 
 /// Asserts that the full plan agrees with the partial plan.
-fn same(world: &World, decision: Option<&Decision>) {
+fn assert_matches_full_plan(world: &World, partial_plan: Option<&PartialPlan>) {
     let plan = world.plan();
-    let mut whole: Vec<String> = plan.steps.iter().filter_map(telling).collect();
-    let mut part = decision.map(Decision::words).unwrap_or_default();
-    whole.sort();
-    part.sort();
-    assert_eq!(whole, part);
-    if let Some(decision) = decision {
-        assert_eq!(plan.draft.instances, decision.instances);
-        assert!(plan.draft.verdicts.contains(&decision.resident));
+    let mut full_steps: Vec<String> = plan.steps.iter().filter_map(describe_placement_step).collect();
+    let mut partial_steps = partial_plan.map(PartialPlan::describe_steps).unwrap_or_default();
+    full_steps.sort();
+    partial_steps.sort();
+    assert_eq!(full_steps, partial_steps);
+    if let Some(partial_plan) = partial_plan {
+        assert_eq!(plan.draft.instances, partial_plan.instances);
+        assert!(plan.draft.conditions.contains(&partial_plan.resident));
     }
 }
 
 /// Returns the nodes to which the scheduler could bind a pod.
-fn attracted<'a>(pod: &serde_json::Value, nodes: &'a [NodeFacts]) -> Vec<&'a NodeFacts> {
+fn schedulable_nodes<'a>(pod: &serde_json::Value, nodes: &'a [NodeFacts]) -> Vec<&'a NodeFacts> {
     let affinity = &pod["spec"]["affinity"]["nodeAffinity"];
     let required = &affinity["requiredDuringSchedulingIgnoredDuringExecution"];
     let terms = required["nodeSelectorTerms"].as_array().unwrap();
     assert!(!terms.is_empty(), "the pod can be scheduled on any node");
-    let meets = |node: &&NodeFacts| {
+    let matches_affinity = |node: &&NodeFacts| {
         terms.iter().any(|term| {
-            let all = term["matchExpressions"].as_array().unwrap();
-            assert!(!all.is_empty(), "the pod can be scheduled on any node");
-            all.iter().all(|e| {
+            let expressions = term["matchExpressions"].as_array().unwrap();
+            assert!(!expressions.is_empty(), "the pod can be scheduled on any node");
+            expressions.iter().all(|e| {
                 let value = node.labels.get(e["key"].as_str().unwrap());
                 if e["operator"] == "DoesNotExist" {
                     return value.is_none();
@@ -336,253 +336,253 @@ fn attracted<'a>(pod: &serde_json::Value, nodes: &'a [NodeFacts]) -> Vec<&'a Nod
             })
         })
     };
-    nodes.iter().filter(meets).collect()
+    nodes.iter().filter(matches_affinity).collect()
 }
 
 /// Asserts that no pod or PVC is created in a forbidden region, and that no new pod can be
 /// scheduled outside its region.
-fn placed(world: &World, decision: &Decision, count: &mut Count) {
-    let truth = Truth::of(world);
-    let mut made = 0;
-    for step in &decision.steps {
-        let Step::Create(object @ (Object::Pod | Object::Claim), value) = step else {
+fn check_placement(world: &World, partial_plan: &PartialPlan, coverage: &mut Coverage) {
+    let oracle = Oracle::new(world);
+    let mut created_pods = 0;
+    for step in &partial_plan.steps {
+        let Step::Create(object @ (ObjectKind::Pod | ObjectKind::Claim), value) = step else {
             continue;
         };
         let region = value["metadata"]["labels"][labels::REGION]
             .as_str()
             .unwrap();
         let name = value["metadata"]["name"].as_str().unwrap();
-        let data = if name == decision.primary || truth.alone() {
+        let data = if name == partial_plan.primary || oracle.is_single_instance() {
             Data::Primary
         } else {
             Data::Standby
         };
-        assert!(truth.permits(data, region), "{step}: {data} in {region}");
-        count.made += 1;
-        if *object == Object::Pod {
-            made += 1;
-            for node in attracted(value, &world.seen.nodes) {
+        assert!(oracle.permits(data, region), "{step}: {data} in {region}");
+        coverage.created += 1;
+        if *object == ObjectKind::Pod {
+            created_pods += 1;
+            for node in schedulable_nodes(value, &world.observed.nodes) {
                 assert_eq!(
-                    truth.region(node).as_deref(),
+                    oracle.region(node).as_deref(),
                     Some(region),
                     "{step}: {node:?}"
                 );
             }
         }
     }
-    let placement = &world.seen.store.spec.placement;
-    let wanted: i32 = placement.iter().map(|p| p.instances).sum();
-    let there = world.seen.pods.len() + made;
-    count.withheld += u64::from(usize::try_from(wanted).unwrap() > there);
+    let placement = &world.observed.store.spec.placement;
+    let desired: i32 = placement.iter().map(|p| p.instances).sum();
+    let existing = world.observed.pods.len() + created_pods;
+    coverage.withheld += u64::from(usize::try_from(desired).unwrap() > existing);
 }
 
 /// Asserts that violations are reported at once, and that exactly the moved instances are fenced
 /// within the grace period.
-fn kept(world: &mut World, decision: &Decision, count: &mut Count) {
-    let truth = Truth::of(world);
-    let names: Vec<String> = world.seen.pods.iter().map(ResourceExt::name_any).collect();
-    let those = |wanted: Stand| -> BTreeSet<String> {
-        let those = names.iter().filter(|n| truth.stands(n) == Some(wanted));
-        those.cloned().collect()
+fn check_enforcement(world: &mut World, partial_plan: &PartialPlan, coverage: &mut Coverage) {
+    let oracle = Oracle::new(world);
+    let names: Vec<String> = world.observed.pods.iter().map(ResourceExt::name_any).collect();
+    let pods_in_state = |state: ResidencyState| -> BTreeSet<String> {
+        let pods_in_state = names.iter().filter(|n| oracle.residency_state(n) == Some(state));
+        pods_in_state.cloned().collect()
     };
-    let (outside, forbidden) = (those(Stand::Elsewhere), those(Stand::Forbidden));
-    let inside = those(Stand::Inside);
-    let stopped = |decision: &Decision| -> BTreeSet<String> {
-        let told = decision.steps.iter().filter_map(|s| match s {
-            Step::Tell {
+    let (moved, tolerated) = (pods_in_state(ResidencyState::Moved), pods_in_state(ResidencyState::RuleChanged));
+    let compliant = pods_in_state(ResidencyState::Compliant);
+    let fenced = |partial_plan: &PartialPlan| -> BTreeSet<String> {
+        let fenced_names = partial_plan.steps.iter().filter_map(|s| match s {
+            Step::EmitEvent {
                 reason: reasons::FENCED,
                 note,
                 ..
             } => note.split(' ').next(),
             _ => None,
         });
-        told.map(str::to_owned).collect()
+        fenced_names.map(str::to_owned).collect()
     };
-    let at_once = stopped(decision);
-    assert!(at_once.is_subset(&outside), "{at_once:?} {outside:?}");
-    if truth.leader.is_none() || (outside.is_empty() && forbidden.is_empty()) {
-        count.inside += u64::from(!inside.is_empty());
+    let fenced_at_once = fenced(partial_plan);
+    assert!(fenced_at_once.is_subset(&moved), "{fenced_at_once:?} {moved:?}");
+    if oracle.leader.is_none() || (moved.is_empty() && tolerated.is_empty()) {
+        coverage.compliant += u64::from(!compliant.is_empty());
         return;
     }
-    count.outside += u64::from(!outside.is_empty());
-    count.forbidden += u64::from(!forbidden.is_empty());
+    coverage.violating += u64::from(!moved.is_empty());
+    coverage.tolerated += u64::from(!tolerated.is_empty());
     // The first reconciliation must already report the violations.
-    let message = decision.resident.message.clone();
-    assert_eq!(decision.resident.status, Some(false), "{message}");
-    for name in outside.union(&forbidden) {
+    let message = partial_plan.resident.message.clone();
+    assert_eq!(partial_plan.resident.status, Some(false), "{message}");
+    for name in moved.union(&tolerated) {
         assert!(message.contains(name), "{name} isn't in: {message}");
     }
-    let leader = truth.leader.clone();
-    let (entries, verdicts) = (decision.instances.clone(), [decision.resident.clone()]);
+    let leader = oracle.leader.clone();
+    let (entries, drafts) = (partial_plan.instances.clone(), [partial_plan.resident.clone()]);
     let now = world.now;
-    world.store(|s| {
+    world.update_store(|s| {
         let generation = s.metadata.generation;
         let status = s.status.get_or_insert_default();
-        status.conditions = conditions::merge(&status.conditions, &verdicts, generation, now);
+        status.conditions = conditions::merge(&status.conditions, &drafts, generation, now);
         for entry in entries {
-            for mine in status.instances.iter_mut().filter(|i| i.name == entry.name) {
-                mine.leaving = entry.leaving;
-                mine.may_be_primary = entry.may_be_primary;
+            for current in status.instances.iter_mut().filter(|i| i.name == entry.name) {
+                current.leaving = entry.leaving;
+                current.may_be_primary = entry.may_be_primary;
             }
         }
     });
-    world.seen.pods.retain(|p| !at_once.contains(&p.name_any()));
-    let marks = decision.steps.iter();
-    for mark in marks.filter(|s| matches!(s, Step::MarkClaim { .. })) {
-        world.execute(mark);
+    world.observed.pods.retain(|p| !fenced_at_once.contains(&p.name_any()));
+    let steps = partial_plan.steps.iter();
+    for step in steps.filter(|s| matches!(s, Step::AnnotateViolation { .. })) {
+        world.execute(step);
     }
-    world.now += GRACE + SignedDuration::from_millis(1);
-    let late = Decision::of(world).unwrap();
-    count.at_stake += 1;
-    let mut stopped = stopped(&late);
-    stopped.extend(at_once);
-    assert_eq!(stopped, outside, "{message}");
+    world.now += FENCE_GRACE_PERIOD + SignedDuration::from_millis(1);
+    let after_grace = PartialPlan::compute(world).unwrap();
+    coverage.non_trivial += 1;
+    let mut fenced = fenced(&after_grace);
+    fenced.extend(fenced_at_once);
+    assert_eq!(fenced, moved, "{message}");
     // Once the primary is fenced, the next reconciliation must report the store as unavailable.
-    if leader.is_some_and(|l| stopped.contains(&l)) {
-        world.seen.pods.retain(|p| !stopped.contains(&p.name_any()));
-        let down = Decision::of(world).unwrap();
-        count.at_stake += 1;
-        assert_eq!(down.available.status, Some(false), "{:?}", down.available);
+    if leader.is_some_and(|l| fenced.contains(&l)) {
+        world.observed.pods.retain(|p| !fenced.contains(&p.name_any()));
+        let after_fencing = PartialPlan::compute(world).unwrap();
+        coverage.non_trivial += 1;
+        assert_eq!(after_fencing.available.status, Some(false), "{:?}", after_fencing.available);
     }
 }
 
 /// Asserts that an election based on the planned status promotes no instance where the policy
 /// forbids a primary.
-fn promoted(world: &World, decision: &Decision, rng: &mut StdRng, count: &mut Count) {
-    let truth = Truth::of(world);
-    let runs = |name: &str| bound_to(world, name).is_some();
-    let placed = |i: &InstanceStatus| {
+fn check_promotion(world: &World, partial_plan: &PartialPlan, rng: &mut StdRng, coverage: &mut Coverage) {
+    let oracle = Oracle::new(world);
+    let is_running = |name: &str| node_of(world, name).is_some();
+    let has_permitted_placement = |i: &InstanceStatus| {
         let region = i.region.as_ref();
         i.leaving != Some(true)
-            && region.is_some_and(|r| truth.permits(Data::Primary, r))
-            && truth.stands(&i.name) != Some(Stand::Forbidden)
+            && region.is_some_and(|r| oracle.permits(Data::Primary, r))
+            && oracle.residency_state(&i.name) != Some(ResidencyState::RuleChanged)
     };
-    let somewhere = decision.instances.iter().any(placed);
+    let any_permitted = partial_plan.instances.iter().any(has_permitted_placement);
     // Eligibility stays as it was if the node's location is unknown, or if no instance's region
     // permits a primary any longer.
-    let lawful = |name: &str| {
-        let node = bound_to(world, name).and_then(|n| truth.node(&n).cloned());
-        let Some(node) = node.filter(|n| truth.region(n).is_some()) else {
+    let is_permitted = |name: &str| {
+        let node = node_of(world, name).and_then(|n| oracle.node(&n).cloned());
+        let Some(node) = node.filter(|n| oracle.region(n).is_some()) else {
             return true;
         };
-        truth.may_be_on(&node, &[Data::Primary])
-            || (!somewhere && truth.stands(name) != Some(Stand::Elsewhere))
+        oracle.is_permitted_on(&node, &[Data::Primary])
+            || (!any_permitted && oracle.residency_state(name) != Some(ResidencyState::Moved))
     };
-    let entries = decision.instances.iter();
+    let entries = partial_plan.instances.iter();
     let voters: Vec<&InstanceStatus> = entries.filter(|i| i.leaving != Some(true)).collect();
-    let may = voters.iter().filter(|i| i.may_be_primary == Some(true));
-    let may: BTreeSet<String> = may.map(|i| i.name.clone()).collect();
-    for name in may.iter().filter(|n| runs(n)) {
-        assert!(lawful(name), "{name} may be primary");
+    let eligible = voters.iter().filter(|i| i.may_be_primary == Some(true));
+    let eligible: BTreeSet<String> = eligible.map(|i| i.name.clone()).collect();
+    for name in eligible.iter().filter(|n| is_running(n)) {
+        assert!(is_permitted(name), "{name} may be primary");
     }
-    let primary = &decision.primary;
-    let all: BTreeSet<String> = voters
+    let primary = &partial_plan.primary;
+    let members: BTreeSet<String> = voters
         .iter()
         .map(|i| &i.name)
         .chain([primary])
         .cloned()
         .collect();
-    let up = all.iter().filter(|n| *n != primary && runs(n));
-    let up: BTreeSet<String> = up.cloned().collect();
+    let alive = members.iter().filter(|n| *n != primary && is_running(n));
+    let alive: BTreeSet<String> = alive.cloned().collect();
     // Run the election only if a majority is alive and includes an ineligible instance.
-    if up.len() * 2 <= all.len() || up.is_subset(&may) {
+    if alive.len() * 2 <= members.len() || alive.is_subset(&eligible) {
         return;
     }
-    count.elections += 1;
-    let won = election::hold(primary, &all, &up, &may, rng);
-    for name in &won {
-        assert!(lawful(name), "{name} was promoted in a forbidden region, among {up:?}");
+    coverage.elections += 1;
+    let winners = election::run_election(primary, &members, &alive, &eligible, rng);
+    for name in &winners {
+        assert!(is_permitted(name), "{name} was promoted in a forbidden region, among {alive:?}");
     }
     assert_eq!(
-        won.len(),
-        usize::from(!up.is_disjoint(&may)),
-        "{up:?} {may:?}"
+        winners.len(),
+        usize::from(!alive.is_disjoint(&eligible)),
+        "{alive:?} {eligible:?}"
     );
-    count.promoted += won.len() as u64;
-    count.down += u64::from(won.is_empty());
+    coverage.promoted += winners.len() as u64;
+    coverage.no_candidate += u64::from(winners.is_empty());
 }
 
 /// Generates and checks the case with this seed.
-fn case(scenes: &[World], seed: u64, trace: bool) -> Count {
+fn run_case(scenarios: &[World], seed: u64, trace: bool) -> Coverage {
     let mut rng = StdRng::seed_from_u64(seed);
-    let mut world = spoil::scene(scenes, &mut rng).clone();
+    let mut world = spoil::pick_scenario(scenarios, &mut rng).clone();
     for _ in 0..rng.random_range(1..=4) {
-        let did = spoil::spoil(&mut world, &mut rng);
+        let description = spoil::mutate(&mut world, &mut rng);
         if trace {
-            println!("{did}");
+            println!("{description}");
         }
     }
-    let mut count = Count {
+    let mut coverage = Coverage {
         cases: 1,
-        ..Count::default()
+        ..Coverage::default()
     };
-    let decision = Decision::of(&world);
+    let partial_plan = PartialPlan::compute(&world);
     if seed.is_multiple_of(100) {
-        same(&world, decision.as_ref());
+        assert_matches_full_plan(&world, partial_plan.as_ref());
     }
-    let Some(decision) = decision else {
+    let Some(partial_plan) = partial_plan else {
         // A policy is missing, or there is no location for the first primary, so the store is left
         // untouched.
-        count.withheld += 1;
-        count.at_stake += 1;
-        return count;
+        coverage.withheld += 1;
+        coverage.non_trivial += 1;
+        return coverage;
     };
-    assert!(Truth::of(&world).judged(), "planned steps without a policy");
+    assert!(Oracle::new(&world).has_policies(), "planned steps without a policy");
     if trace {
         println!(
             "{:#?}\n{:#?}\n{:?}",
-            decision.words(),
-            decision.instances,
-            decision.resident
+            partial_plan.describe_steps(),
+            partial_plan.instances,
+            partial_plan.resident
         );
     }
-    placed(&world, &decision, &mut count);
-    promoted(&world, &decision, &mut rng, &mut count);
-    kept(&mut world, &decision, &mut count);
-    count.at_stake += u64::from(count.made + count.withheld + count.outside + count.elections > 0);
-    count
+    check_placement(&world, &partial_plan, &mut coverage);
+    check_promotion(&world, &partial_plan, &mut rng, &mut coverage);
+    check_enforcement(&mut world, &partial_plan, &mut coverage);
+    coverage.non_trivial += u64::from(coverage.created + coverage.withheld + coverage.violating + coverage.elections > 0);
+    coverage
 }
 
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
 #[test]
-fn nothing_is_placed_kept_or_promoted_outside() {
-    let scenes = spoil::scenes();
-    if let Some(seed) = number("DOMICILE_SEED") {
-        println!("{:?}", case(&scenes, seed, true));
+fn residency_invariants_hold_in_random_states() {
+    let scenarios = spoil::scenarios();
+    if let Some(seed) = env_number("DOMICILE_SEED") {
+        println!("{:?}", run_case(&scenarios, seed, true));
         return;
     }
-    hold(number("DOMICILE_CASES").unwrap_or(CASES), &scenes);
+    run_cases(env_number("DOMICILE_CASES").unwrap_or(DEFAULT_STATES), &scenarios);
 }
 
 #[test]
 #[ignore = "make soak: a hundred thousand states"]
-fn nothing_is_outside_in_a_hundred_thousand_states() {
-    hold(MANY_CASES, &spoil::scenes());
+fn residency_invariants_hold_in_a_hundred_thousand_states() {
+    run_cases(SOAK_STATES, &spoil::scenarios());
 }
 
 /// Runs cases in parallel until `target` non-trivial states have been checked.
-fn hold(wanted: u64, scenes: &[World]) {
-    let next = std::sync::atomic::AtomicU64::new(0);
-    let total = std::sync::Mutex::new(Count::default());
-    let begin = std::time::Instant::now();
+fn run_cases(target: u64, scenarios: &[World]) {
+    let next_seed = std::sync::atomic::AtomicU64::new(0);
+    let total = std::sync::Mutex::new(Coverage::default());
+    let started = std::time::Instant::now();
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(2, usize::from) {
             scope.spawn(|| {
                 loop {
-                    let mut some = Count::default();
+                    let mut batch = Coverage::default();
                     for _ in 0..100 {
-                        let seed = next.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-                        let tried = std::panic::catch_unwind(|| case(scenes, seed, false));
-                        some.add(
-                            &tried.unwrap_or_else(|_| panic!("replay with DOMICILE_SEED={seed}")),
+                        let seed = next_seed.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+                        let result = std::panic::catch_unwind(|| run_case(scenarios, seed, false));
+                        batch.add(
+                            &result.unwrap_or_else(|_| panic!("replay with DOMICILE_SEED={seed}")),
                         );
                     }
                     let mut total = total.lock().unwrap();
-                    total.add(&some);
-                    if total.at_stake >= wanted {
+                    total.add(&batch);
+                    if total.non_trivial >= target {
                         return;
                     }
                 }
@@ -590,22 +590,22 @@ fn hold(wanted: u64, scenes: &[World]) {
         }
     });
     let total = total.into_inner().unwrap();
-    println!("{total:?} in {:.1} s", begin.elapsed().as_secs_f64());
-    assert!(total.at_stake >= wanted);
+    println!("{total:?} in {:.1} s", started.elapsed().as_secs_f64());
+    assert!(total.non_trivial >= target);
     // Every kind of situation must have occurred often enough.
-    for (what, number) in [
-        ("created", total.made),
+    for (label, count) in [
+        ("created", total.created),
         ("withheld", total.withheld),
-        ("violating", total.outside),
-        ("tolerated", total.forbidden),
-        ("compliant", total.inside),
+        ("violating", total.violating),
+        ("tolerated", total.tolerated),
+        ("compliant", total.compliant),
         ("elections", total.elections),
         ("promoted", total.promoted),
-        ("no candidate", total.down),
+        ("no candidate", total.no_candidate),
     ] {
         assert!(
-            number >= wanted / 200,
-            "{what}: only {number} of {}",
+            count >= target / 200,
+            "{label}: only {count} of {}",
             total.cases
         );
     }

@@ -9,8 +9,8 @@ use serde_json::json;
 
 use super::super::build;
 use super::super::child_kinds::ChildKind;
-use super::super::elsewhere::{lets_one_go, look_from_here};
-use super::super::shared_secret::SharedFacts;
+use super::super::elsewhere::{allows_disruption, select_local_cluster};
+use super::super::shared_secret::SharedSecretInfo;
 use super::world::World;
 use domicile_api::conditions::{AVAILABLE, DECLARED, READY, STALLED};
 use domicile_api::privacy_data_store::{
@@ -20,7 +20,7 @@ use domicile_rules::placement::Placed;
 
 /// Returns a store in us-west (the bootstrap cluster), us-east and eu-central, as the operator of
 /// `local_cluster` observes it.
-fn seen_from(here: &str) -> World {
+fn world_in_cluster(local_cluster: &str) -> World {
     let mut world = World::new(&[]);
     let cluster = |name: &str, first: i32| {
         json!({ "name": name, "firstInstance": first, "address": format!("{{instance}}.{name}.example.com"),
@@ -31,26 +31,26 @@ fn seen_from(here: &str) -> World {
         cluster("us-east", 101),
         cluster("eu-central", 201)
     ]);
-    world.seen.policy = Some(super::world::policy(
+    world.observed.policy = Some(super::world::policy(
         &["us-west", "us-east"],
         &["us-west", "us-east", "eu-central"],
     ));
-    world.seen.shared = Some(Ok(SharedFacts {
-        authority: "ca-1".into(),
+    world.observed.shared_secret = Some(Ok(SharedSecretInfo {
+        ca_id: "ca-1".into(),
         fingerprint: "ours".into(),
     }));
-    let mut wrong = None;
-    world.store(|s| {
+    let mut mismatch = None;
+    world.update_store(|s| {
         s.spec.clusters = serde_json::from_value(clusters).unwrap();
-        wrong = look_from_here(&mut s.spec, here).err();
+        mismatch = select_local_cluster(&mut s.spec, local_cluster).err();
     });
-    world.seen.not_here = wrong;
+    world.observed.cluster_mismatch = mismatch;
     world
 }
 
 /// Writes the remote instances and the agreed configuration to the status, as a local instance
 /// does.
-fn hear(world: &mut World, primary: &str, ready: bool) {
+fn report_remote_instances(world: &mut World, primary: &str, ready: bool) {
     let entry = |name: &str| InstanceElsewhere {
         name: name.to_owned(),
         region: Some("us-west".into()),
@@ -65,11 +65,11 @@ fn hear(world: &mut World, primary: &str, ready: bool) {
         system_identifier: Some("7".into()),
         ..InstanceElsewhere::default()
     };
-    let all = ["consumers-1", "consumers-201"].map(entry);
+    let remote = ["consumers-1", "consumers-201"].map(entry);
     let voters = ["consumers-1", "consumers-101", "consumers-201"].map(|name| format!("{name}/v"));
-    world.store(|s| {
+    world.update_store(|s| {
         let status = s.status.get_or_insert_default();
-        status.elsewhere = all.into();
+        status.elsewhere = remote.into();
         status.configuration = Some(AgreedConfiguration {
             term: 2,
             primary: Some(format!("{primary}/v")),
@@ -80,8 +80,8 @@ fn hear(world: &mut World, primary: &str, ready: bool) {
 }
 
 /// Assigns addresses to the external Services, as a cloud provider does.
-fn balance(world: &mut World) {
-    for ((kind, name), service) in &mut world.seen.children {
+fn provision_load_balancers(world: &mut World) {
+    for ((kind, name), service) in &mut world.observed.children {
         if *kind == ChildKind::Service && name.ends_with("-external") {
             service.data["status"] =
                 json!({ "loadBalancer": { "ingress": [{ "ip": "192.0.2.7" }] } });
@@ -90,21 +90,21 @@ fn balance(world: &mut World) {
 }
 
 #[test]
-fn each_operator_makes_its_own_instances_and_follows_the_primary_elsewhere() {
-    let mut east = seen_from("us-east");
+fn creates_only_local_instances_and_follows_remote_primary() {
+    let mut east = world_in_cluster("us-east");
     east.settle();
-    let pods: Vec<String> = east.seen.pods.iter().map(ResourceExt::name_any).collect();
+    let pods: Vec<String> = east.observed.pods.iter().map(ResourceExt::name_any).collect();
     assert_eq!(pods, ["consumers-101"]);
-    let status = east.seen.store.status.clone().unwrap();
+    let status = east.observed.store.status.clone().unwrap();
     assert_eq!(status.primary.as_deref(), Some("consumers-1"));
     assert_eq!(east.condition(AVAILABLE).0, "False");
 
-    balance(&mut east);
-    hear(&mut east, "consumers-1", true);
+    provision_load_balancers(&mut east);
+    report_remote_instances(&mut east, "consumers-1", true);
     east.settle();
     // Reconcile again to pick up what the local instance has reported since.
     east.settle();
-    let status = east.seen.store.status.clone().unwrap();
+    let status = east.observed.store.status.clone().unwrap();
     // The system identifier is permanent, so no other database can be mistaken for this store.
     assert_eq!(
         (status.system_identifier.as_deref(), status.term),
@@ -114,72 +114,72 @@ fn each_operator_makes_its_own_instances_and_follows_the_primary_elsewhere() {
         assert_eq!(east.condition(kind).0, "True", "{:?}", east.condition(kind));
     }
     let key = (ChildKind::Service, "consumers-101-external".to_owned());
-    let ports = east.seen.children[&key].data["spec"]["ports"]
+    let ports = east.observed.children[&key].data["spec"]["ports"]
         .as_array()
         .unwrap()
         .len();
     assert_eq!(ports, 2, "the load balancer also exposes the peer port");
 
-    let mut west = seen_from("us-west");
+    let mut west = world_in_cluster("us-west");
     west.settle();
     assert_eq!(
-        west.seen.store.status.as_ref().unwrap().primary.as_deref(),
+        west.observed.store.status.as_ref().unwrap().primary.as_deref(),
         Some("consumers-1")
     );
 }
 
 #[test]
-fn one_cluster_after_the_other_replaces_its_instance_and_only_while_all_serve() {
-    let mut east = seen_from("us-east");
-    hear(&mut east, "consumers-1", true);
+fn rolling_update_waits_for_cluster_slot_and_ready_remote_instances() {
+    let mut east = world_in_cluster("us-east");
+    report_remote_instances(&mut east, "consumers-1", true);
     east.settle();
-    balance(&mut east);
-    let uid = |world: &World| world.seen.pods.first().and_then(ResourceExt::uid);
+    provision_load_balancers(&mut east);
+    let uid = |world: &World| world.observed.pods.first().and_then(ResourceExt::uid);
     let before = uid(&east);
-    east.store(|s| s.spec.postgres.image = "postgres:17.9".into());
-    let second = |world: &mut World, at: i64| {
-        world.now = jiff::Timestamp::UNIX_EPOCH + SignedDuration::from_secs(at);
+    east.update_store(|s| s.spec.postgres.image = "postgres:17.9".into());
+    let uid_at_second = |world: &mut World, secs: i64| {
+        world.now = jiff::Timestamp::UNIX_EPOCH + SignedDuration::from_secs(secs);
         world.settle();
         uid(world)
     };
     // The first minute is the slot of us-west and the third that of eu-central. No update starts
     // late in the local slot.
-    for at in [0, 59, 85, 120, 179] {
-        assert_eq!(second(&mut east, at), before, "{at}");
+    for secs in [0, 59, 85, 120, 179] {
+        assert_eq!(uid_at_second(&mut east, secs), before, "{secs}");
     }
-    hear(&mut east, "consumers-1", false);
-    assert_eq!(second(&mut east, 240), before, "remote instances are not ready");
-    hear(&mut east, "consumers-1", true);
-    assert_ne!(second(&mut east, 241), before);
+    report_remote_instances(&mut east, "consumers-1", false);
+    assert_eq!(uid_at_second(&mut east, 240), before, "remote instances are not ready");
+    report_remote_instances(&mut east, "consumers-1", true);
+    assert_ne!(uid_at_second(&mut east, 241), before);
 }
 
 /// The bucket witness belongs to no cluster, and its vote decides the majority while an instance is
 /// replaced.
 #[test]
-fn a_witness_in_a_bucket_holds_up_nobody_unless_it_is_silent() {
-    let mut east = seen_from("us-east");
-    hear(&mut east, "consumers-1", true);
+fn bucket_witness_blocks_rolling_update_only_while_unreachable() {
+    let mut east = world_in_cluster("us-east");
+    report_remote_instances(&mut east, "consumers-1", true);
     let witness = "witness/bucket-1".to_owned();
-    east.store(|s| {
-        let agreed = s.status.as_mut().unwrap().configuration.as_mut().unwrap();
-        agreed.voters.truncate(2);
-        agreed.voters.push(witness.clone());
-        agreed.witness = Some(witness);
+    east.update_store(|s| {
+        let configuration = s.status.as_mut().unwrap().configuration.as_mut().unwrap();
+        configuration.voters.truncate(2);
+        configuration.voters.push(witness.clone());
+        configuration.witness = Some(witness);
     });
     let key = |key: &str| json!({ "secretKeyRef": { "name": "witness", "key": key } });
     let s3 = json!({ "bucket": "votes", "accessKeyIdFrom": key("id"), "secretAccessKeyFrom": key("secret") });
-    east.store(|s| s.spec.witness = serde_json::from_value(json!({ "s3": s3 })).unwrap());
-    let uid = |world: &World| world.seen.pods.first().and_then(ResourceExt::uid);
-    let silent = |world: &mut World, silent: bool| {
-        world.store(|s| {
-            s.status.as_mut().unwrap().elsewhere[0].witness_silent = silent.then_some(true);
+    east.update_store(|s| s.spec.witness = serde_json::from_value(json!({ "s3": s3 })).unwrap());
+    let uid = |world: &World| world.observed.pods.first().and_then(ResourceExt::uid);
+    let set_unreachable = |world: &mut World, set_unreachable: bool| {
+        world.update_store(|s| {
+            s.status.as_mut().unwrap().elsewhere[0].witness_silent = set_unreachable.then_some(true);
         });
     };
     east.settle();
-    balance(&mut east);
+    provision_load_balancers(&mut east);
     let before = uid(&east);
-    silent(&mut east, true);
-    east.store(|s| s.spec.postgres.image = "postgres:17.9".into());
+    set_unreachable(&mut east, true);
+    east.update_store(|s| s.spec.postgres.image = "postgres:17.9".into());
     east.now = jiff::Timestamp::UNIX_EPOCH + SignedDuration::from_secs(61);
     east.settle();
     assert_eq!(uid(&east), before);
@@ -188,45 +188,45 @@ fn a_witness_in_a_bucket_holds_up_nobody_unless_it_is_silent() {
         ready.2.contains("bucket witness is not voting"),
         "{ready:?}"
     );
-    silent(&mut east, false);
+    set_unreachable(&mut east, false);
     east.settle();
     assert_ne!(uid(&east), before);
 
     // A newly added witness has no vote until the pods have been replaced with ones that can reach
     // it.
-    silent(&mut east, true);
-    let turn = east.now;
-    assert!(!lets_one_go(&east.seen, turn));
-    east.store(|s| {
-        let agreed = s.status.as_mut().unwrap().configuration.as_mut().unwrap();
-        agreed.voters.pop();
-        agreed.witness = None;
+    set_unreachable(&mut east, true);
+    let local_slot = east.now;
+    assert!(!allows_disruption(&east.observed, local_slot));
+    east.update_store(|s| {
+        let configuration = s.status.as_mut().unwrap().configuration.as_mut().unwrap();
+        configuration.voters.pop();
+        configuration.witness = None;
     });
-    assert!(lets_one_go(&east.seen, turn));
+    assert!(allows_disruption(&east.observed, local_slot));
 }
 
 /// Without access to the witness, the remaining instances could not even agree to remove it, so
 /// replacing the first pod would take the store down.
 #[test]
-fn instances_reach_a_witness_until_it_has_no_vote_any_more() {
-    let mut east = seen_from("us-east");
-    hear(&mut east, "consumers-1", true);
+fn pods_keep_witness_bucket_access_while_it_has_a_vote() {
+    let mut east = world_in_cluster("us-east");
+    report_remote_instances(&mut east, "consumers-1", true);
     let mut hash = |witness: Option<&str>| {
-        east.store(|s| {
+        east.update_store(|s| {
             let status = s.status.as_mut().unwrap();
             status.configuration.as_mut().unwrap().witness = witness.map(str::to_owned);
         });
-        let place = Placed {
+        let placement = Placed {
             slot: 101,
             region: "us-east".into(),
             zone: String::new(),
         };
-        let store = &east.seen.store;
+        let store = &east.observed.store;
         assert_eq!(
-            build::asks_bucket(store),
+            build::needs_witness_bucket(store),
             witness == Some("witness/bucket-1")
         );
-        build::pod_hash(store, &place, &east.settings)
+        build::pod_hash(store, &placement, &east.settings)
     };
     let [bucket, api, none] = [Some("witness/bucket-1"), Some("witness/1"), None].map(&mut hash);
     assert_ne!(bucket, none);
@@ -234,32 +234,32 @@ fn instances_reach_a_witness_until_it_has_no_vote_any_more() {
 }
 
 #[test]
-fn what_the_primary_says_counts_in_every_cluster() {
-    let mut east = seen_from("us-east");
-    hear(&mut east, "consumers-1", true);
-    east.store(|s| s.spec.storage.storage_class_name = Some("fast".into()));
+fn applies_remote_primary_report_in_every_cluster() {
+    let mut east = world_in_cluster("us-east");
+    report_remote_instances(&mut east, "consumers-1", true);
+    east.update_store(|s| s.spec.storage.storage_class_name = Some("fast".into()));
     east.settle();
-    balance(&mut east);
-    east.seen.growable = [("fast".to_owned(), true)].into();
-    let say = |world: &mut World, say: &dyn Fn(&mut InstanceElsewhere)| {
-        world.store(|s| say(&mut s.status.as_mut().unwrap().elsewhere[0]));
+    provision_load_balancers(&mut east);
+    east.observed.expandable_classes = [("fast".to_owned(), true)].into();
+    let report = |world: &mut World, report: &dyn Fn(&mut InstanceElsewhere)| {
+        world.update_store(|s| report(&mut s.status.as_mut().unwrap().elsewhere[0]));
         world.settle();
     };
-    east.store(|s| {
+    east.update_store(|s| {
         s.spec.storage.grow_to = Some("9Gi".into());
         s.spec.databases = serde_json::from_value(json!([{ "name": "crm" }])).unwrap();
     });
-    say(&mut east, &|e| e.volume_wanted = Some("2Gi".into()));
-    let size = |world: &World| super::super::storage::asked(&world.seen.claims[0]).to_owned();
+    report(&mut east, &|e| e.volume_wanted = Some("2Gi".into()));
+    let size = |world: &World| super::super::storage::requested_size(&world.observed.pvcs[0]).to_owned();
     assert_eq!(size(&east), "2Gi");
 
     assert_eq!(east.condition(DECLARED).0, "False");
-    let declared = declared_fingerprint(&east.seen.store.spec);
-    say(&mut east, &|e| e.declared.clone_from(&declared));
+    let declared = declared_fingerprint(&east.observed.store.spec);
+    report(&mut east, &|e| e.declared.clone_from(&declared));
     assert_eq!(east.condition(DECLARED).0, "True");
 
     assert_eq!(east.condition(READY).0, "True");
-    say(&mut east, &|e| e.shared_secret = Some("theirs".into()));
+    report(&mut east, &|e| e.shared_secret = Some("theirs".into()));
     let ready = east.condition(READY);
     assert!(
         ready.0 == "False"
@@ -273,28 +273,28 @@ fn what_the_primary_says_counts_in_every_cluster() {
 /// This also applies without `growTo`, because the primary's volume may have been expanded
 /// manually.
 #[test]
-fn a_new_volume_has_room_for_the_primary_elsewhere() {
-    let mut east = seen_from("us-east");
-    hear(&mut east, "consumers-1", true);
-    east.store(|s| s.status.as_mut().unwrap().elsewhere[0].volume_wanted = Some("7Gi".into()));
+fn new_pvc_is_large_enough_for_remote_primary() {
+    let mut east = world_in_cluster("us-east");
+    report_remote_instances(&mut east, "consumers-1", true);
+    east.update_store(|s| s.status.as_mut().unwrap().elsewhere[0].volume_wanted = Some("7Gi".into()));
     east.settle();
-    assert_eq!(super::super::storage::asked(&east.seen.claims[0]), "7Gi");
+    assert_eq!(super::super::storage::requested_size(&east.observed.pvcs[0]), "7Gi");
 }
 
 #[test]
-fn a_store_that_gets_more_clusters_keeps_its_pods() {
-    let mut east = seen_from("us-east");
-    let clusters = east.seen.store.spec.clusters.clone();
-    east.store(|s| s.spec.clusters.truncate(1));
+fn adding_clusters_keeps_existing_pods() {
+    let mut east = world_in_cluster("us-east");
+    let clusters = east.observed.store.spec.clusters.clone();
+    east.update_store(|s| s.spec.clusters.truncate(1));
     east.settle();
-    balance(&mut east);
+    provision_load_balancers(&mut east);
     east.settle();
-    let uid = |world: &World| world.seen.pods.first().and_then(ResourceExt::uid);
+    let uid = |world: &World| world.observed.pods.first().and_then(ResourceExt::uid);
     let before = uid(&east);
     assert!(before.is_some());
 
-    east.store(|s| s.spec.clusters = clusters);
-    hear(&mut east, "consumers-101", true);
+    east.update_store(|s| s.spec.clusters = clusters);
+    report_remote_instances(&mut east, "consumers-101", true);
     // Move into the local cluster's slot.
     east.now = jiff::Timestamp::UNIX_EPOCH + SignedDuration::from_secs(61);
     east.settle();
@@ -303,39 +303,39 @@ fn a_store_that_gets_more_clusters_keeps_its_pods() {
 
 /// If nodes are drained in two clusters at once, the instances are evicted one at a time.
 #[test]
-fn an_instance_is_evicted_from_a_cordoned_node_in_its_clusters_turn() {
-    let mut east = seen_from("us-east");
-    hear(&mut east, "consumers-1", true);
-    let budget = |world: &mut World, at: i64| {
-        world.now = jiff::Timestamp::UNIX_EPOCH + SignedDuration::from_secs(at);
+fn allows_eviction_from_cordoned_node_only_in_cluster_slot() {
+    let mut east = world_in_cluster("us-east");
+    report_remote_instances(&mut east, "consumers-1", true);
+    let min_available_at = |world: &mut World, secs: i64| {
+        world.now = jiff::Timestamp::UNIX_EPOCH + SignedDuration::from_secs(secs);
         world.settle();
         let key = (ChildKind::PodDisruptionBudget, "consumers".to_owned());
-        world.seen.children[&key].data["spec"]["minAvailable"].as_i64()
+        world.observed.children[&key].data["spec"]["minAvailable"].as_i64()
     };
-    assert_eq!(budget(&mut east, 60), Some(1));
-    east.seen.emptied.insert("e1".to_owned());
-    assert_eq!(budget(&mut east, 0), Some(1));
-    assert_eq!(budget(&mut east, 61), Some(0));
-    assert_eq!(budget(&mut east, 90), Some(1));
+    assert_eq!(min_available_at(&mut east, 60), Some(1));
+    east.observed.cordoned_nodes.insert("e1".to_owned());
+    assert_eq!(min_available_at(&mut east, 0), Some(1));
+    assert_eq!(min_available_at(&mut east, 61), Some(0));
+    assert_eq!(min_available_at(&mut east, 90), Some(1));
 }
 
 #[test]
-fn a_list_that_cannot_be_meant_is_answered_in_words() {
-    for (here, words) in [
+fn stalls_on_cluster_mismatch_or_missing_shared_secret() {
+    for (local_cluster, expected) in [
         ("", "set the Helm value cluster"),
         ("ap-south", "but not this cluster (ap-south)"),
     ] {
-        let mut world = seen_from(here);
+        let mut world = world_in_cluster(local_cluster);
         world.settle();
-        assert!(world.seen.pods.is_empty());
+        assert!(world.observed.pods.is_empty());
         let stalled = world.condition(STALLED);
         assert!(
-            stalled.0 == "True" && stalled.2.contains(words),
+            stalled.0 == "True" && stalled.2.contains(expected),
             "{stalled:?}"
         );
     }
-    let mut world = seen_from("us-east");
-    world.seen.shared = Some(Err("Secret shared does not exist".into()));
+    let mut world = world_in_cluster("us-east");
+    world.observed.shared_secret = Some(Err("Secret shared does not exist".into()));
     world.settle();
-    assert!(world.seen.pods.is_empty() && world.condition(STALLED).2.contains("Secret shared"));
+    assert!(world.observed.pods.is_empty() && world.condition(STALLED).2.contains("Secret shared"));
 }

@@ -17,7 +17,7 @@ use kube::ResourceExt;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::super::lost_volumes::VolumeReach;
+use super::super::lost_volumes::VolumeInfo;
 use super::world::World;
 use crate::common::context::node_facts;
 use crate::geography::plan as geography;
@@ -44,69 +44,69 @@ mod requests;
 const PREFIX: &str = "d";
 /// The simulated time between two reconciliations. `RECONCILE_COUNT` of them outlast the fencing
 /// grace period.
-const PACE: SignedDuration = SignedDuration::from_secs(1);
-const PASSES: usize = 5;
+const RECONCILE_INTERVAL: SignedDuration = SignedDuration::from_secs(1);
+const RECONCILE_COUNT: usize = 5;
 
 /// The objects of a fake API server, by path, and the simulated world of one store among them.
 #[derive(Clone)]
-struct Scene {
-    kept: BTreeMap<String, Value>,
-    store: String,
+struct CorpusFixture {
+    objects: BTreeMap<String, Value>,
+    store_path: String,
     world: World,
 }
 
-fn read<T: DeserializeOwned>(object: &Value) -> T {
+fn deserialize<T: DeserializeOwned>(object: &Value) -> T {
     serde_json::from_value(object.clone()).unwrap()
 }
 
-fn file(path: &str) -> String {
+fn read_repo_file(path: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../..")
         .join(path);
     std::fs::read_to_string(path).unwrap()
 }
 
-impl Scene {
+impl CorpusFixture {
     fn new(store: &str) -> Self {
         Self {
-            kept: BTreeMap::new(),
-            store: store.to_owned(),
+            objects: BTreeMap::new(),
+            store_path: store.to_owned(),
             world: World::new(&[]),
         }
     }
 
     /// Returns the initial state for the drift cases: a ready store with the primary and one
     /// standby in the west and another standby in the east, each on its own node.
-    fn of_drifts() -> Self {
+    fn for_drift_cases() -> Self {
         let store = format!("/apis/domicile.dev/v1alpha1/namespaces/{PREFIX}/privacydatastores/s");
-        let mut scene = Self::new(&store);
+        let mut fixture = Self::new(&store);
         for (name, region, zone) in drifts::nodes(PREFIX) {
             let node = drifts::node(PREFIX, &name, region, &zone);
-            scene.send(&Request::make(node).unwrap());
+            fixture.send(&Request::make(node).unwrap());
         }
-        let objects = file("corpus/drift/_world.yaml");
+        let objects = read_repo_file("corpus/drift/_world.yaml");
         for object in drifts::scene(&objects, PREFIX).unwrap() {
-            scene.send(&Request::make(object).unwrap());
+            fixture.send(&Request::make(object).unwrap());
         }
-        scene.stamp();
-        scene.world.local = true;
-        scene.world.settle();
+        fixture.sync_region_labels();
+        fixture.world.local_volumes = true;
+        fixture.world.settle();
         for (name, node) in [("s-1", "d-w1"), ("s-2", "d-w2"), ("s-3", "d-e1")] {
-            let pods = &mut scene.world.seen.pods;
+            let pods = &mut fixture.world.observed.pods;
             let pod = pods.iter_mut().find(|p| p.name_any() == name).unwrap();
             pod.spec.as_mut().unwrap().node_name = Some(node.to_owned());
-            let volume: PersistentVolume = read(&json!({
+            let volume: PersistentVolume = deserialize(&json!({
                 "metadata": {}, "spec": { "nodeAffinity": { "required": { "nodeSelectorTerms": [{ "matchExpressions": [
                     { "key": "kubernetes.io/hostname", "operator": "In", "values": [node] },
                 ] }] } } },
             }));
-            let volumes = &mut scene.world.seen.volumes;
-            volumes.insert(name.to_owned(), VolumeReach::of(&volume));
+            let volumes = &mut fixture.world.observed.volumes;
+            volumes.insert(name.to_owned(), VolumeInfo::from_volume(&volume));
         }
-        scene.world.settle();
-        assert_eq!(scene.world.condition(conditions::READY).0, "True");
-        assert_eq!(scene.world.condition(conditions::RESIDENT).0, "True");
-        scene
+        fixture.world.settle();
+        assert_eq!(fixture.world.condition(conditions::READY).0, "True");
+        assert_eq!(fixture.world.condition(conditions::RESIDENT).0, "True");
+        fixture
     }
 
     /// Applies a request as an API server would, and updates the observed state.
@@ -116,16 +116,16 @@ impl Scene {
             "POST" => {
                 let mut object = body.clone();
                 let name = object["metadata"]["name"].as_str().unwrap().to_owned();
-                object["metadata"]["uid"] = json!(self.world.uid());
+                object["metadata"]["uid"] = json!(self.world.next_uid());
                 object["metadata"]["generation"] = json!(1);
                 if object["kind"] == "Node" {
                     object["status"]["conditions"] = json!([{ "type": "Ready", "status": "True" }]);
                 }
-                let before = self.kept.insert(format!("{path}/{name}"), object);
+                let before = self.objects.insert(format!("{path}/{name}"), object);
                 assert!(before.is_none(), "{path}/{name} already exists");
             }
             "PATCH" => {
-                let object = self.kept.get_mut(path);
+                let object = self.objects.get_mut(path);
                 let object = object.unwrap_or_else(|| panic!("no {path}"));
                 let before = object["spec"].clone();
                 json_patch::merge(object, body);
@@ -134,55 +134,55 @@ impl Scene {
                     object["metadata"]["generation"] = json!(generation + 1);
                 }
             }
-            _ => assert!(self.kept.remove(path).is_some(), "no {path}"),
+            _ => assert!(self.objects.remove(path).is_some(), "no {path}"),
         }
-        self.show();
+        self.sync_observed();
     }
 
-    fn all<T: DeserializeOwned>(&self, kind: &str) -> Vec<T> {
-        let all = self.kept.values().filter(|o| o["kind"] == kind);
-        all.map(read).collect()
+    fn list<T: DeserializeOwned>(&self, kind: &str) -> Vec<T> {
+        let matching = self.objects.values().filter(|o| o["kind"] == kind);
+        matching.map(deserialize).collect()
     }
 
     /// Copies the stored objects into the observed state, as the operator's caches would.
-    fn show(&mut self) {
-        let nodes: Vec<Node> = self.all("Node");
-        let seen = &mut self.world.seen;
-        seen.nodes = nodes.iter().map(node_facts).collect();
-        seen.nodes.sort();
-        self.world.seen.regions = self.all("Region").into_iter().map(Arc::new).collect();
-        let Some(store) = self.kept.get(&self.store) else {
+    fn sync_observed(&mut self) {
+        let nodes: Vec<Node> = self.list("Node");
+        let observed = &mut self.world.observed;
+        observed.nodes = nodes.iter().map(node_facts).collect();
+        observed.nodes.sort();
+        self.world.observed.regions = self.list("Region").into_iter().map(Arc::new).collect();
+        let Some(store) = self.objects.get(&self.store_path) else {
             return;
         };
-        let mut store: PrivacyDataStore = read(store);
+        let mut store: PrivacyDataStore = deserialize(store);
         let policy = |name: &String| {
             let path = format!("/apis/domicile.dev/v1alpha1/residencypolicies/{name}");
-            self.kept.get(&path).map(|p| Arc::new(read(p)))
+            self.objects.get(&path).map(|p| Arc::new(deserialize(p)))
         };
-        let seen = &mut self.world.seen;
-        seen.policy = policy(&store.spec.residency_policy_ref.name);
+        let observed = &mut self.world.observed;
+        observed.policy = policy(&store.spec.residency_policy_ref.name);
         let namespace = store.namespace().unwrap();
-        let namespace: Namespace = read(&self.kept[&format!("/api/v1/namespaces/{namespace}")]);
-        seen.namespace_labels = namespace.metadata.labels.unwrap_or_default();
-        seen.ceiling = seen
+        let namespace: Namespace = deserialize(&self.objects[&format!("/api/v1/namespaces/{namespace}")]);
+        observed.namespace_labels = namespace.metadata.labels.unwrap_or_default();
+        observed.namespace_policy = observed
             .namespace_labels
             .get(labels::RESIDENCY)
             .and_then(policy);
-        store.status.clone_from(&seen.store.status);
-        let finalizers = &seen.store.metadata.finalizers;
+        store.status.clone_from(&observed.store.status);
+        let finalizers = &observed.store.metadata.finalizers;
         store.metadata.finalizers.clone_from(finalizers);
-        seen.store = Arc::new(store);
+        observed.store = Arc::new(store);
     }
 
     /// Updates the nodes' verified region labels with the topology controller's planner.
-    fn stamp(&mut self) {
-        let seen = geography::ClusterSeen {
-            regions: self.world.seen.regions.clone(),
-            nodes: self.world.seen.nodes.clone(),
-            ..geography::ClusterSeen::default()
+    fn sync_region_labels(&mut self) {
+        let topology = geography::ClusterSnapshot {
+            regions: self.world.observed.regions.clone(),
+            nodes: self.world.observed.nodes.clone(),
+            ..geography::ClusterSnapshot::default()
         };
-        for write in geography::plan(&seen, self.world.now) {
-            if let geography::Write::Stamp { node, region } = write {
+        for write in geography::plan(&topology, self.world.now) {
+            if let geography::TopologyWrite::LabelNode { node, region } = write {
                 self.send(&Request {
                     method: "PATCH",
                     path: format!("/api/v1/nodes/{node}"),
@@ -193,25 +193,25 @@ impl Scene {
     }
 
     /// Runs one reconciliation and lets the instances react.
-    fn pass(&mut self) {
+    fn reconcile(&mut self) {
         let plan = self.world.plan();
         for step in &plan.steps {
             self.world.execute(step);
         }
-        self.world.say(&plan);
+        self.world.write_status(&plan);
         self.world.run_pods();
     }
 
     /// Returns the UID of each instance's pod.
-    fn uids(&self) -> BTreeMap<String, Option<String>> {
-        let pods = self.world.seen.pods.iter();
+    fn pod_uids(&self) -> BTreeMap<String, Option<String>> {
+        let pods = self.world.observed.pods.iter();
         pods.map(|p| (p.name_any(), p.uid())).collect()
     }
 
     /// Runs a drift case and describes the first mismatch. The store is reconciled before the
     /// verified region labels are updated, which is the harder order.
-    fn play(mut self, drift: &Drift) -> Result<(), String> {
-        let status = serde_json::to_value(&self.world.seen.store.status).unwrap();
+    fn run_case(mut self, drift: &Drift) -> Result<(), String> {
+        let status = serde_json::to_value(&self.world.observed.store.status).unwrap();
         let task = drift.within(PREFIX, &status);
         let Task {
             requests,
@@ -221,91 +221,91 @@ impl Scene {
             words,
             unknown,
         } = task.map_err(|e| format!("{e:#}"))?;
-        let before = self.uids();
+        let before = self.pod_uids();
         for request in &requests {
             self.send(request);
         }
-        self.pass();
-        let (status, _, said) = self.world.condition(conditions::RESIDENT);
-        let wanted = match (&words, &unknown) {
+        self.reconcile();
+        let (status, _, message) = self.world.condition(conditions::RESIDENT);
+        let expected = match (&words, &unknown) {
             (Some(words), _) => ("False", words.as_str()),
             (None, Some(words)) => ("Unknown", words.as_str()),
             (None, None) => ("True", ""),
         };
-        if status != wanted.0 || !said.contains(wanted.1) {
-            return Err(format!("{wanted:?} was expected, but the condition is {status}: {said}"));
+        if status != expected.0 || !message.contains(expected.1) {
+            return Err(format!("{expected:?} was expected, but the condition is {status}: {message}"));
         }
-        for _ in 0..PASSES {
-            self.stamp();
-            self.world.now += PACE;
-            self.pass();
+        for _ in 0..RECONCILE_COUNT {
+            self.sync_region_labels();
+            self.world.now += RECONCILE_INTERVAL;
+            self.reconcile();
         }
-        if let Some(wanted) = &after_grace {
-            if self.uids() != before {
-                return Err(format!("stopped at once: {:?}", self.world.told));
+        if let Some(expected) = &after_grace {
+            if self.pod_uids() != before {
+                return Err(format!("stopped at once: {:?}", self.world.events));
             }
-            self.world.now += self.world.seen.forbearance.grace;
-            for _ in 0..PASSES {
-                self.world.now += PACE;
-                self.pass();
+            self.world.now += self.world.observed.enforcement_limits.grace;
+            for _ in 0..RECONCILE_COUNT {
+                self.world.now += RECONCILE_INTERVAL;
+                self.reconcile();
             }
-            let after = self.uids();
-            let gone = before.iter().filter(|(n, uid)| after.get(*n) != Some(*uid));
-            let gone: BTreeSet<String> = gone.map(|(n, _)| n.clone()).collect();
-            return if gone == *wanted {
+            let after = self.pod_uids();
+            let replaced = before.iter().filter(|(n, uid)| after.get(*n) != Some(*uid));
+            let replaced: BTreeSet<String> = replaced.map(|(n, _)| n.clone()).collect();
+            return if replaced == *expected {
                 Ok(())
             } else {
                 Err(format!(
-                    "after the grace period {gone:?} are stopped, not {wanted:?}"
+                    "after the grace period {replaced:?} are stopped, not {expected:?}"
                 ))
             };
         }
-        let after = self.uids();
+        let after = self.pod_uids();
         for (name, uid) in &before {
             let stopped = after.get(name) != Some(uid);
             if outside.contains(name) && !stopped {
                 return Err(format!("{name} isn't stopped"));
             }
             if !outside.contains(name) && !may_stop.contains(name) && stopped {
-                return Err(format!("{name} is stopped: {:?}", self.world.told));
+                return Err(format!("{name} is stopped: {:?}", self.world.events));
             }
         }
-        let (status, _, said) = self.world.condition(conditions::RESIDENT);
+        let (status, _, message) = self.world.condition(conditions::RESIDENT);
         // If no instance has to be stopped, the primary has switched over and is compliant as a
         // standby.
-        let rests = match (&words, &unknown) {
+        let is_final_state_expected = match (&words, &unknown) {
             (Some(_), _) => !outside.is_empty() || status == "True",
-            (None, _) => status == wanted.0 && said.contains(wanted.1),
+            (None, _) => status == expected.0 && message.contains(expected.1),
         };
-        if rests {
+        if is_final_state_expected {
             Ok(())
         } else {
-            Err(format!("unexpected final condition: {status}: {said}"))
+            Err(format!("unexpected final condition: {status}: {message}"))
         }
     }
 }
 
 #[test]
-fn what_drifts_outside_is_stopped_and_nothing_else_is() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
+fn drift_corpus_stops_exactly_the_violating_instances() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../..")
         .join("corpus/drift");
-    let drifts = drifts::read(&folder).unwrap();
+    let drifts = drifts::read(&dir).unwrap();
     assert!(drifts.len() > 110, "only {}", drifts.len());
-    let scene = Scene::of_drifts();
-    let mut wrong = Vec::new();
+    let fixture = CorpusFixture::for_drift_cases();
+    let mut failures = Vec::new();
     for drift in &drifts {
-        if let Err(how) = scene.clone().play(drift) {
-            wrong.push(format!("{}: {how}", drift.name));
+        if let Err(error) = fixture.clone().run_case(drift) {
+            failures.push(format!("{}: {error}", drift.name));
         }
     }
-    assert!(wrong.is_empty(), "{}:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(failures.is_empty(), "{}:\n{}", failures.len(), failures.join("\n"));
 }
 
 /// Covers stores that were created without passing through admission.
 #[test]
-fn what_admission_refuses_is_refused_in_the_same_words() {
-    let mut scene = Scene::new("");
+fn operator_rejects_stores_with_same_message_as_admission() {
+    let mut fixture = CorpusFixture::new("");
     for (name, region) in [
         ("w1", "us-west-2"),
         ("w2", "us-west-2"),
@@ -319,38 +319,38 @@ fn what_admission_refuses_is_refused_in_the_same_words() {
             "metadata": { "name": name, "labels": { "topology.kubernetes.io/region": region } },
             "spec": { "providerID": format!("testbed:///{region}/{name}") },
         });
-        scene.send(&Request::make(node).unwrap());
+        fixture.send(&Request::make(node).unwrap());
     }
-    let objects = file("corpus/residency/_world.yaml");
+    let objects = read_repo_file("corpus/residency/_world.yaml");
     for object in drifts::scene(&objects, "").unwrap() {
-        scene.send(&Request::make(object).unwrap());
+        fixture.send(&Request::make(object).unwrap());
     }
-    scene.stamp();
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
+    fixture.sync_region_labels();
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../..")
         .join("corpus/residency");
-    let mut trials = requests::read(&folder).unwrap();
-    trials.retain(|t| t.name.starts_with("a store is placed") && t.method == "POST");
-    let (mut refused, mut lawful, mut wrong) = (0, 0, Vec::new());
-    for trial in trials {
-        let mut scene = scene.clone();
-        scene.store = format!("{}/case", trial.path);
-        scene.send(&Request::make(trial.body).unwrap());
-        let plan = scene.world.plan();
-        scene.world.say(&plan);
-        let said = scene.world.condition(conditions::STALLED);
-        let right = if let Some(words) = &trial.refused {
-            refused += 1;
-            said.0 == "True" && said.2.contains(words) && plan.steps.is_empty()
+    let mut cases = requests::read(&dir).unwrap();
+    cases.retain(|t| t.name.starts_with("a store is placed") && t.method == "POST");
+    let (mut rejected, mut permitted, mut failures) = (0, 0, Vec::new());
+    for case in cases {
+        let mut fixture = fixture.clone();
+        fixture.store_path = format!("{}/case", case.path);
+        fixture.send(&Request::make(case.body).unwrap());
+        let plan = fixture.world.plan();
+        fixture.world.write_status(&plan);
+        let stalled = fixture.world.condition(conditions::STALLED);
+        let as_expected = if let Some(expected) = &case.refused {
+            rejected += 1;
+            stalled.0 == "True" && stalled.2.contains(expected) && plan.steps.is_empty()
         } else {
-            lawful += 1;
+            permitted += 1;
             // A store whose policy does not exist waits for it.
-            said.0 != "True" || said.1 == reasons::POLICY_NOT_FOUND
+            stalled.0 != "True" || stalled.1 == reasons::POLICY_NOT_FOUND
         };
-        if !right {
-            wrong.push(format!("{}: {said:?}, {:?}", trial.name, plan.steps));
+        if !as_expected {
+            failures.push(format!("{}: {stalled:?}, {:?}", case.name, plan.steps));
         }
     }
-    assert!(refused > 40 && lawful > 20, "{refused} and {lawful}");
-    assert!(wrong.is_empty(), "{}:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(rejected > 40 && permitted > 20, "{rejected} and {permitted}");
+    assert!(failures.is_empty(), "{}:\n{}", failures.len(), failures.join("\n"));
 }

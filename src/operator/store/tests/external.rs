@@ -3,47 +3,47 @@
 use serde_json::{Value, json};
 
 use super::super::child_kinds::ChildKind;
-use super::super::other_ways::Way;
-use super::world::{World, sample};
+use super::super::other_ways::ConnectionVariant;
+use super::world::{World, sample_world};
 use domicile_api::conditions::READY;
 use domicile_api::privacy_data_store::Cluster;
 
-fn reach(world: &mut World, service: &Value) {
+fn enable_external_access(world: &mut World, service: &Value) {
     let cluster = json!({
         "name": "west", "address": "{instance}.db.example.com", "service": service,
-        "placement": world.seen.store.spec.placement(),
+        "placement": world.observed.store.spec.placement(),
     });
     let cluster: Cluster = serde_json::from_value(cluster).unwrap();
-    world.store(|s| {
+    world.update_store(|s| {
         s.spec.placement.clear();
         s.spec.clusters = vec![cluster];
     });
     world.settle();
 }
 
-fn service<'a>(world: &'a mut World, instance: &str) -> &'a mut Value {
+fn external_service<'a>(world: &'a mut World, instance: &str) -> &'a mut Value {
     let key = (ChildKind::Service, format!("{instance}-external"));
-    &mut world.seen.children.get_mut(&key).unwrap().data
+    &mut world.observed.children.get_mut(&key).unwrap().data
 }
 
 /// Assigns addresses to the external Services, as a cloud provider does.
-fn balance(world: &mut World) {
+fn provision_load_balancers(world: &mut World) {
     for instance in ["consumers-1", "consumers-2", "consumers-3"] {
-        service(world, instance)["status"] =
+        external_service(world, instance)["status"] =
             json!({ "loadBalancer": { "ingress": [{ "ip": "192.0.2.7" }] } });
     }
 }
 
 #[test]
-fn instances_have_names_outside_and_lose_them_again() {
-    let mut world = sample();
+fn creates_updates_and_removes_external_services() {
+    let mut world = sample_world();
     world.settle();
-    let before = world.digest();
-    let placement = world.seen.store.spec.placement.clone();
+    let before = world.snapshot();
+    let placement = world.observed.store.spec.placement.clone();
 
-    let inside = json!({ "type": "LoadBalancer", "loadBalancerSourceRanges": ["10.0.0.0/8"],
+    let internal = json!({ "type": "LoadBalancer", "loadBalancerSourceRanges": ["10.0.0.0/8"],
         "annotations": { "example.com/scheme": "internal" } });
-    reach(&mut world, &inside);
+    enable_external_access(&mut world, &internal);
     let ready = world.condition(READY);
     assert!(
         ready.0 == "False"
@@ -52,17 +52,17 @@ fn instances_have_names_outside_and_lose_them_again() {
                 .contains("waiting for a load balancer address for consumers-1-external, "),
         "{ready:?}"
     );
-    balance(&mut world);
+    provision_load_balancers(&mut world);
     world.settle();
     assert_eq!(world.condition(READY).0, "True");
-    let names = &world.seen.certificates["consumers-2"].names;
+    let names = &world.observed.certificates["consumers-2"].dns_names;
     assert!(
         names.iter().any(|n| n == "consumers-2.db.example.com"),
         "{names:?}"
     );
-    assert!(world.seen.other_ways.contains_key(&Way::External));
+    assert!(world.observed.variant_secret_hashes.contains_key(&ConnectionVariant::External));
     let key = (ChildKind::Service, "consumers-1-external".to_owned());
-    let annotations = world.seen.children[&key]
+    let annotations = world.observed.children[&key]
         .metadata
         .annotations
         .clone()
@@ -72,21 +72,21 @@ fn instances_have_names_outside_and_lose_them_again() {
     assert_eq!(annotations["example.com/scheme"], "internal");
 
     // The source ranges must be cleared explicitly, not merely omitted from the update.
-    reach(&mut world, &json!({ "type": "LoadBalancer" }));
-    let spec = &service(&mut world, "consumers-1")["spec"];
+    enable_external_access(&mut world, &json!({ "type": "LoadBalancer" }));
+    let spec = &external_service(&mut world, "consumers-1")["spec"];
     assert!(spec["loadBalancerSourceRanges"].is_null(), "{spec}");
     // The cluster IP of a Service is immutable, so the Service is recreated.
-    reach(&mut world, &json!({ "type": "Headless" }));
+    enable_external_access(&mut world, &json!({ "type": "Headless" }));
     assert_eq!(
-        service(&mut world, "consumers-1")["spec"]["clusterIP"],
+        external_service(&mut world, "consumers-1")["spec"]["clusterIP"],
         "None"
     );
     assert_eq!(world.condition(READY).0, "True");
 
-    world.store(|s| {
+    world.update_store(|s| {
         s.spec.clusters.clear();
         s.spec.placement = placement;
     });
     world.settle();
-    assert_eq!(world.digest(), before);
+    assert_eq!(world.snapshot(), before);
 }

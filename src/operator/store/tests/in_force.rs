@@ -5,198 +5,198 @@ use std::collections::BTreeMap;
 
 use super::super::build;
 use super::super::plan::Plan;
-use super::failover::deleted;
-use super::world::{World, sample};
+use super::failover::deleted_objects;
+use super::world::{World, sample_world};
 use domicile_api::conditions::{self, reasons};
 use domicile_api::privacy_data_store::InstanceStatus;
 
 /// Updates the status of the named instances. `update` receives the hash of the current parameters.
-fn tell(world: &mut World, names: &[&str], say: impl Fn(&mut InstanceStatus, &str)) {
-    let hash = build::parameters_hash(&world.seen.store);
-    world.store(|s| {
+fn report_status(world: &mut World, names: &[&str], update: impl Fn(&mut InstanceStatus, &str)) {
+    let hash = build::parameters_hash(&world.observed.store);
+    world.update_store(|s| {
         let entries = s.status.iter_mut().flat_map(|s| &mut s.instances);
         for entry in entries.filter(|e| names.contains(&e.name.as_str())) {
-            say(entry, &hash);
+            update(entry, &hash);
         }
     });
 }
 
-const ALL: [&str; 3] = ["consumers-1", "consumers-2", "consumers-3"];
+const INSTANCES: [&str; 3] = ["consumers-1", "consumers-2", "consumers-3"];
 
-fn read(entry: &mut InstanceStatus, hash: &str) {
+fn mark_applied(entry: &mut InstanceStatus, hash: &str) {
     (entry.parameters, entry.pending_restart) = (Some(hash.to_owned()), None);
 }
 
-fn read_and_waits(entry: &mut InstanceStatus, hash: &str) {
+fn mark_pending_restart(entry: &mut InstanceStatus, hash: &str) {
     (entry.parameters, entry.pending_restart) = (Some(hash.to_owned()), Some(true));
 }
 
 /// Returns a ready store whose `max_connections` has just been changed in the spec.
-fn changed() -> World {
-    let mut world = sample();
+fn world_with_changed_parameter() -> World {
+    let mut world = sample_world();
     world.settle();
-    tell(&mut world, &ALL, read);
+    report_status(&mut world, &INSTANCES, mark_applied);
     let plan = world.plan();
-    world.say(&plan);
-    assert_eq!(ready(&world).0, "True");
-    ask(&mut world, "120");
+    world.write_status(&plan);
+    assert_eq!(ready_condition(&world).0, "True");
+    set_max_connections(&mut world, "120");
     world
 }
 
-fn ask(world: &mut World, connections: &str) {
-    let asked = [("max_connections".to_owned(), connections.to_owned())];
-    world.store(|s| {
-        s.spec.postgres.parameters = BTreeMap::from(asked);
+fn set_max_connections(world: &mut World, connections: &str) {
+    let parameters = [("max_connections".to_owned(), connections.to_owned())];
+    world.update_store(|s| {
+        s.spec.postgres.parameters = BTreeMap::from(parameters);
         s.metadata.generation = s.metadata.generation.map(|g| g + 1);
     });
 }
 
-fn ready(world: &World) -> (String, String, String) {
+fn ready_condition(world: &World) -> (String, String, String) {
     world.condition(conditions::READY)
 }
 
 /// Runs one reconciliation and returns the deleted objects.
-fn pass(world: &mut World) -> Vec<String> {
+fn reconcile(world: &mut World) -> Vec<String> {
     let plan = world.plan();
     for step in &plan.steps {
         world.execute(step);
     }
-    world.say(&plan);
-    deleted(&plan)
+    world.write_status(&plan);
+    deleted_objects(&plan)
 }
 
 #[test]
-fn ready_waits_for_changed_parameters_and_the_primary_is_restarted_last_and_once() {
-    let mut world = changed();
-    assert!(pass(&mut world).is_empty());
-    let (status, reason, words) = ready(&world);
+fn ready_waits_for_parameters_and_primary_restarts_last_and_once() {
+    let mut world = world_with_changed_parameter();
+    assert!(reconcile(&mut world).is_empty());
+    let (status, reason, message) = ready_condition(&world);
     assert_eq!(
         (status.as_str(), reason.as_str()),
         ("False", reasons::UPDATING)
     );
     assert!(
-        words.contains("consumers-3: waiting for PostgreSQL to reload"),
-        "{words}"
+        message.contains("consumers-3: waiting for PostgreSQL to reload"),
+        "{message}"
     );
-    let told = world
-        .seen
+    let observed_generation = world
+        .observed
         .store
         .status
         .as_ref()
         .unwrap()
         .observed_generation;
-    assert_eq!(told, world.seen.store.metadata.generation);
+    assert_eq!(observed_generation, world.observed.store.metadata.generation);
 
     // Two instances report a pending restart. The operator waits for the third, which might have to
     // restart first.
-    tell(&mut world, &ALL[..2], read_and_waits);
-    assert!(pass(&mut world).is_empty());
-    tell(&mut world, &ALL[2..], read_and_waits);
+    report_status(&mut world, &INSTANCES[..2], mark_pending_restart);
+    assert!(reconcile(&mut world).is_empty());
+    report_status(&mut world, &INSTANCES[2..], mark_pending_restart);
     let mut order = Vec::new();
     for _ in 0..20 {
-        let gone = pass(&mut world);
-        if gone.is_empty() && ready(&world).0 == "True" {
+        let restarted = reconcile(&mut world);
+        if restarted.is_empty() && ready_condition(&world).0 == "True" {
             break;
         }
         world.run_pods();
-        for pod in &gone {
-            tell(&mut world, &[pod.trim_start_matches("Pod ")], read);
+        for pod in &restarted {
+            report_status(&mut world, &[pod.trim_start_matches("Pod ")], mark_applied);
         }
-        order.extend(gone);
+        order.extend(restarted);
     }
     assert_eq!(
         order,
         ["Pod consumers-2", "Pod consumers-3", "Pod consumers-1"]
     );
-    assert_eq!(ready(&world).0, "True");
+    assert_eq!(ready_condition(&world).0, "True");
 }
 
 #[test]
-fn what_one_copy_could_not_start_with_is_not_tried_on_the_primary() {
-    let mut world = changed();
-    tell(&mut world, &ALL, read_and_waits);
-    assert_eq!(pass(&mut world), ["Pod consumers-2"]);
-    pass(&mut world);
+fn parameters_that_fail_on_standby_are_not_tried_on_primary() {
+    let mut world = world_with_changed_parameter();
+    report_status(&mut world, &INSTANCES, mark_pending_restart);
+    assert_eq!(reconcile(&mut world), ["Pod consumers-2"]);
+    reconcile(&mut world);
     // The pod becomes ready shortly before the instance reports which parameters it started with.
-    tell(&mut world, &ALL[1..2], |e, _| e.ready = Some(false));
-    let running = |world: &mut World| {
+    report_status(&mut world, &INSTANCES[1..2], |e, _| e.ready = Some(false));
+    let start_with_fallback = |world: &mut World| {
         world.run_pods();
-        tell(world, &ALL[1..2], |e, _| {
+        report_status(world, &INSTANCES[1..2], |e, _| {
             (e.parameters, e.pending_restart) = (Some(String::new()), None);
             e.parameters_trouble = Some("PostgreSQL doesn't start with them".into());
         });
     };
-    running(&mut world);
+    start_with_fallback(&mut world);
     for _ in 0..3 {
-        assert!(pass(&mut world).is_empty());
-        running(&mut world);
+        assert!(reconcile(&mut world).is_empty());
+        start_with_fallback(&mut world);
     }
-    let (status, reason, words) = ready(&world);
+    let (status, reason, message) = ready_condition(&world);
     assert_eq!(
         (status.as_str(), reason.as_str()),
         ("False", reasons::PARAMETERS_REFUSED)
     );
     assert!(
-        words.contains("consumers-2: PostgreSQL doesn't start"),
-        "{words}"
+        message.contains("consumers-2: PostgreSQL doesn't start"),
+        "{message}"
     );
     assert!(
-        words.contains("consumers-1: waiting for a restart"),
-        "{words}"
+        message.contains("consumers-1: waiting for a restart"),
+        "{message}"
     );
     assert_eq!(world.condition(conditions::STALLED).0, "True");
     assert_eq!(world.condition(conditions::AVAILABLE).0, "True");
 
     // The reverted parameters are reloaded without a restart.
-    ask(&mut world, "100");
-    assert!(pass(&mut world).is_empty());
-    assert_eq!(ready(&world).1, reasons::PARAMETERS_REFUSED);
-    tell(&mut world, &ALL, |e, hash| {
-        read(e, hash);
+    set_max_connections(&mut world, "100");
+    assert!(reconcile(&mut world).is_empty());
+    assert_eq!(ready_condition(&world).1, reasons::PARAMETERS_REFUSED);
+    report_status(&mut world, &INSTANCES, |e, hash| {
+        mark_applied(e, hash);
         e.parameters_trouble = None;
     });
-    assert!(pass(&mut world).is_empty());
-    assert_eq!(ready(&world).0, "True");
+    assert!(reconcile(&mut world).is_empty());
+    assert_eq!(ready_condition(&world).0, "True");
 }
 
 #[test]
-fn parameters_that_are_left_out_are_told_and_the_others_come_into_force() {
-    let mut world = changed();
-    tell(&mut world, &ALL, |e, hash| {
-        read_and_waits(e, hash);
+fn reports_rejected_parameters_and_applies_the_rest() {
+    let mut world = world_with_changed_parameter();
+    report_status(&mut world, &INSTANCES, |e, hash| {
+        mark_pending_restart(e, hash);
         e.parameters_trouble = Some("PostgreSQL refuses these parameters: wrok_mem".into());
     });
-    assert_eq!(pass(&mut world), ["Pod consumers-2"]);
-    assert_eq!(ready(&world).1, reasons::PARAMETERS_REFUSED);
+    assert_eq!(reconcile(&mut world), ["Pod consumers-2"]);
+    assert_eq!(ready_condition(&world).1, reasons::PARAMETERS_REFUSED);
 }
 
 #[test]
-fn who_began_with_what_the_volume_remembered_is_restarted_once() {
-    let mut world = changed();
+fn restarts_once_if_started_with_parameters_from_volume() {
+    let mut world = world_with_changed_parameter();
     // The pods were created after the change, like all pods of a store that adopts retained
     // volumes.
-    world.seen.pods.clear();
+    world.observed.pods.clear();
     world.settle();
-    tell(&mut world, &ALL, read_and_waits);
-    assert_eq!(pass(&mut world), ["Pod consumers-2"]);
+    report_status(&mut world, &INSTANCES, mark_pending_restart);
+    assert_eq!(reconcile(&mut world), ["Pod consumers-2"]);
     // The last report of the previous pod is ignored.
-    tell(&mut world, &ALL[1..2], |e, _| e.ready = Some(false));
+    report_status(&mut world, &INSTANCES[1..2], |e, _| e.ready = Some(false));
     for _ in 0..3 {
-        assert!(pass(&mut world).is_empty());
+        assert!(reconcile(&mut world).is_empty());
     }
     world.run_pods();
-    tell(&mut world, &ALL[1..2], read);
-    assert_eq!(pass(&mut world), ["Pod consumers-3"]);
+    report_status(&mut world, &INSTANCES[1..2], mark_applied);
+    assert_eq!(reconcile(&mut world), ["Pod consumers-3"]);
 }
 
 #[test]
-fn ready_waits_for_pods_of_the_new_description() {
-    let mut world = changed();
-    tell(&mut world, &ALL, read);
-    world.store(|s| s.spec.postgres.image = "postgres:17.9".into());
+fn ready_waits_for_outdated_pods_to_be_replaced() {
+    let mut world = world_with_changed_parameter();
+    report_status(&mut world, &INSTANCES, mark_applied);
+    world.update_store(|s| s.spec.postgres.image = "postgres:17.9".into());
     let plan: Plan = world.plan();
-    world.say(&plan);
-    let (status, reason, _) = ready(&world);
+    world.write_status(&plan);
+    let (status, reason, _) = ready_condition(&world);
     assert_eq!(
         (status.as_str(), reason.as_str()),
         ("False", reasons::UPDATING)
@@ -204,11 +204,11 @@ fn ready_waits_for_pods_of_the_new_description() {
 }
 
 #[test]
-fn an_older_instance_manager_that_says_nothing_of_parameters_keeps_no_store_from_ready() {
-    let mut world = sample();
+fn older_instance_manager_without_parameter_hash_does_not_block_ready() {
+    let mut world = sample_world();
     world.settle();
     // The instances report a pending restart for a setting that a restart did not apply.
-    tell(&mut world, &ALL, |e, _| e.pending_restart = Some(true));
-    assert!(pass(&mut world).is_empty());
-    assert_eq!(ready(&world).0, "True");
+    report_status(&mut world, &INSTANCES, |e, _| e.pending_restart = Some(true));
+    assert!(reconcile(&mut world).is_empty());
+    assert_eq!(ready_condition(&world).0, "True");
 }

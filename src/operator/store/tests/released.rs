@@ -6,32 +6,32 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use super::super::build;
-use super::super::nodes::Witnesses;
+use super::super::nodes::NodeRequirements;
 use super::world::{settings, store};
 use domicile_rules::placement::Placed;
 
 /// Builds the same set of objects as the JSON files hold: pods, PVCs and all child objects except
 /// Secrets.
-fn objects() -> Vec<Value> {
+fn current_objects() -> Vec<Value> {
     let store = store(&[("us-west", 2), ("us-east", 1)]);
-    let places = [
+    let placements = [
         (1, "us-west", "a"),
         (2, "us-west", "b"),
         (3, "us-east", "a"),
     ];
-    let places = places.map(|(slot, region, zone)| Placed {
+    let placements = placements.map(|(slot, region, zone)| Placed {
         slot,
         region: region.into(),
         zone: zone.into(),
     });
     let settings = settings();
-    let pods = places.iter().flat_map(|place| {
+    let pods = placements.iter().flat_map(|placement| {
         [
-            build::pod(&store, place, &settings, false, &Witnesses::default()),
-            build::claim(&store, place, None),
+            build::pod(&store, placement, &settings, false, &NodeRequirements::default()),
+            build::pvc(&store, placement, None),
         ]
     });
-    let children = build::children(&store, &places, &settings, true).into_iter();
+    let children = build::children(&store, &placements, &settings, true).into_iter();
     let children = children.map(|(kind, object)| {
         let mut object = serde_json::to_value(&object).unwrap();
         object["kind"] = json!(format!("{kind:?}"));
@@ -42,55 +42,55 @@ fn objects() -> Vec<Value> {
 
 /// Appends the path and both values of every field in `before` that differs in `current`. Lists of
 /// named items are compared by name, regardless of order.
-fn changed(before: &Value, now: &Value, path: &str, found: &mut Vec<String>) {
-    match (before, now) {
+fn collect_differences(before: &Value, current: &Value, path: &str, differences: &mut Vec<String>) {
+    match (before, current) {
         (Value::Object(before), Value::Object(_)) => {
             for (key, value) in before {
-                changed(value, &now[key], &format!("{path}/{key}"), found);
+                collect_differences(value, &current[key], &format!("{path}/{key}"), differences);
             }
         }
-        (Value::Array(before), Value::Array(now))
+        (Value::Array(before), Value::Array(current))
             if before.iter().all(|v| v["name"].is_string()) =>
         {
             for value in before {
                 // A volume can be mounted at several paths.
-                let same = |other: &&Value| {
+                let is_same = |other: &&Value| {
                     other["name"] == value["name"] && other["mountPath"] == value["mountPath"]
                 };
-                let other = now.iter().find(same).unwrap_or(&Value::Null);
+                let other = current.iter().find(is_same).unwrap_or(&Value::Null);
                 let name = value["name"].as_str().unwrap_or_default();
-                changed(value, other, &format!("{path}/{name}"), found);
+                collect_differences(value, other, &format!("{path}/{name}"), differences);
             }
         }
-        (before, now) if before == now => {}
-        (before, now) => found.push(format!("{path}: {before} is {now}")),
+        (before, current) if before == current => {}
+        (before, current) => differences.push(format!("{path}: {before} is {current}")),
     }
 }
 
 #[test]
-fn a_store_of_a_released_version_keeps_all_that_it_had() {
+fn objects_of_released_versions_are_preserved() {
     // Intentional changes: the binary outgrew its volume, and the init container requests the same
     // resources as the main container.
-    let outgrown = [
+    let intentional_changes = [
         r#"initContainers/install/resources/requests: {"cpu":"10m","memory":"16Mi"} is null"#,
         r#"volumes/bin/emptyDir/sizeLimit: "128Mi" is "512Mi""#,
     ];
-    for (text, wanted) in [
-        (include_str!("released/1344a96.json"), &outgrown[..]),
+    for (text, expected) in [
+        (include_str!("released/1344a96.json"), &intentional_changes[..]),
         (include_str!("released/79ec0e4.json"), &[]),
         (include_str!("released/19dc5ed.json"), &[]),
     ] {
         let before: Vec<Value> = serde_json::from_str(text).unwrap();
-        let (now, mut found) = (objects(), vec![]);
+        let (current, mut differences) = (current_objects(), vec![]);
         for object in &before {
             let [kind, name] = [&object["kind"], &object["metadata"]["name"]];
-            let same =
+            let is_same =
                 |other: &&Value| other["kind"] == *kind && other["metadata"]["name"] == *name;
-            let other = now.iter().find(same).unwrap_or(&Value::Null);
-            changed(object, other, &format!("{kind}"), &mut found);
+            let other = current.iter().find(is_same).unwrap_or(&Value::Null);
+            collect_differences(object, other, &format!("{kind}"), &mut differences);
         }
-        let wanted = wanted.iter().map(|w| format!("\"Pod\"/spec/{w}"));
-        let wanted: BTreeSet<String> = wanted.collect();
-        assert_eq!(found.into_iter().collect::<BTreeSet<_>>(), wanted);
+        let expected = expected.iter().map(|w| format!("\"Pod\"/spec/{w}"));
+        let expected: BTreeSet<String> = expected.collect();
+        assert_eq!(differences.into_iter().collect::<BTreeSet<_>>(), expected);
     }
 }

@@ -4,33 +4,33 @@ use std::sync::Arc;
 
 use kube::ResourceExt;
 
-use super::super::observe::StorageClassSeen;
-use super::world::{World, policy, sample};
+use super::super::observe::ObservedStorageClass;
+use super::world::{World, policy, sample_world};
 use domicile_api::conditions::{self, reasons};
 use domicile_api::{ResidencyPolicy, labels};
 use domicile_rules::residency::volumes::Class;
 
 /// Limits the store's namespace to the ResidencyPolicy `name`. `None` means that this policy does
 /// not exist.
-fn held_to(world: &mut World, ceiling: Option<ResidencyPolicy>, name: &str) {
+fn limit_namespace(world: &mut World, namespace_policy: Option<ResidencyPolicy>, name: &str) {
     world
-        .seen
+        .observed
         .namespace_labels
         .insert(labels::RESIDENCY.to_owned(), name.to_owned());
-    world.seen.ceiling = ceiling.map(|mut policy| {
+    world.observed.namespace_policy = namespace_policy.map(|mut policy| {
         policy.metadata.name = Some(name.to_owned());
         Arc::new(policy)
     });
 }
 
-fn west() -> ResidencyPolicy {
+fn west_only_policy() -> ResidencyPolicy {
     (*policy(&["us-west"], &["us-west"])).clone()
 }
 
 #[test]
-fn a_store_beyond_its_namespaces_policy_is_not_made() {
-    let mut world = sample();
-    held_to(&mut world, Some(west()), "west-only");
+fn stalls_store_that_exceeds_namespace_policy() {
+    let mut world = sample_world();
+    limit_namespace(&mut world, Some(west_only_policy()), "west-only");
     world.settle();
     let (status, reason, message) = world.condition(conditions::STALLED);
     assert_eq!(
@@ -42,13 +42,13 @@ fn a_store_beyond_its_namespaces_policy_is_not_made() {
         message.contains("permits more than ResidencyPolicy west-only"),
         "{message}"
     );
-    assert!(world.seen.pods.is_empty() && world.seen.claims.is_empty());
+    assert!(world.observed.pods.is_empty() && world.observed.pvcs.is_empty());
 }
 
 #[test]
-fn a_ceiling_that_does_not_exist_permits_nothing() {
-    let mut world = sample();
-    held_to(&mut world, None, "typo");
+fn missing_namespace_policy_permits_nothing() {
+    let mut world = sample_world();
+    limit_namespace(&mut world, None, "typo");
     world.settle();
     let (status, reason, message) = world.condition(conditions::STALLED);
     assert_eq!(
@@ -60,17 +60,17 @@ fn a_ceiling_that_does_not_exist_permits_nothing() {
         message.starts_with("namespace ns is limited to ResidencyPolicy typo by its label"),
         "{message}"
     );
-    assert!(world.seen.pods.is_empty());
+    assert!(world.observed.pods.is_empty());
 }
 
 #[test]
-fn a_store_within_its_namespaces_policy_is_made() {
-    let mut world = sample();
+fn creates_store_within_namespace_policy() {
+    let mut world = sample_world();
     let wide = policy(
         &["us-west", "us-east"],
         &["us-west", "us-east", "eu-central"],
     );
-    held_to(&mut world, Some((*wide).clone()), "wide");
+    limit_namespace(&mut world, Some((*wide).clone()), "wide");
     world.settle();
     assert_eq!(world.condition(conditions::READY).0, "True");
 }
@@ -78,10 +78,10 @@ fn a_store_within_its_namespaces_policy_is_made() {
 /// The namespace is labeled while the store is running. The new violation is reported, and no pod
 /// is created or recreated in the forbidden region.
 #[test]
-fn under_a_later_ceiling_nothing_is_made_outside_again() {
-    let mut world = sample();
+fn later_namespace_policy_prevents_recreating_forbidden_pods() {
+    let mut world = sample_world();
     world.settle();
-    held_to(&mut world, Some(west()), "west-only");
+    limit_namespace(&mut world, Some(west_only_policy()), "west-only");
     world.settle();
     let (status, _, message) = world.condition(conditions::RESIDENT);
     assert_eq!(status, "False");
@@ -89,11 +89,11 @@ fn under_a_later_ceiling_nothing_is_made_outside_again() {
         message.contains("not permitted for Standby by ResidencyPolicy west-only"),
         "{message}"
     );
-    world.seen.pods.retain(|p| p.name_any() != "consumers-3");
+    world.observed.pods.retain(|p| p.name_any() != "consumers-3");
     world.settle();
     assert!(
         world
-            .seen
+            .observed
             .pods
             .iter()
             .all(|p| p.labels()[labels::REGION] == "us-west"),
@@ -101,7 +101,7 @@ fn under_a_later_ceiling_nothing_is_made_outside_again() {
     );
     assert!(
         world
-            .seen
+            .observed
             .pods
             .iter()
             .any(|p| p.labels()[labels::REGION] == "us-west"),
@@ -109,8 +109,8 @@ fn under_a_later_ceiling_nothing_is_made_outside_again() {
     );
 }
 
-fn class(immediate: bool) -> StorageClassSeen {
-    StorageClassSeen::Found(Class {
+fn storage_class(immediate: bool) -> ObservedStorageClass {
+    ObservedStorageClass::Found(Class {
         name: "standard".into(),
         immediate,
         ..Class::default()
@@ -118,28 +118,28 @@ fn class(immediate: bool) -> StorageClassSeen {
 }
 
 #[test]
-fn a_class_that_binds_at_once_is_refused_before_a_volume_is_asked_for() {
-    for (seen, wanted) in [
-        (class(true), reasons::STORAGE_CLASS_NOT_PERMITTED),
+fn rejects_immediate_or_missing_storage_class_before_creating_pvc() {
+    for (observed_class, expected) in [
+        (storage_class(true), reasons::STORAGE_CLASS_NOT_PERMITTED),
         (
-            StorageClassSeen::Missing(Some("x".into())),
+            ObservedStorageClass::Missing(Some("x".into())),
             reasons::STORAGE_CLASS_NOT_FOUND,
         ),
         (
-            StorageClassSeen::Missing(None),
+            ObservedStorageClass::Missing(None),
             reasons::STORAGE_CLASS_NOT_FOUND,
         ),
     ] {
-        let mut world = sample();
-        world.seen.storage_class = seen;
+        let mut world = sample_world();
+        world.observed.storage_class = observed_class;
         world.settle();
         let (status, reason, message) = world.condition(conditions::STALLED);
-        assert_eq!((status.as_str(), reason.as_str()), ("True", wanted));
+        assert_eq!((status.as_str(), reason.as_str()), ("True", expected));
         assert!(message.contains("StorageClass"), "{message}");
-        assert!(world.seen.claims.is_empty());
+        assert!(world.observed.pvcs.is_empty());
     }
-    let mut world = sample();
-    world.seen.storage_class = class(false);
+    let mut world = sample_world();
+    world.observed.storage_class = storage_class(false);
     world.settle();
     assert_eq!(world.condition(conditions::READY).0, "True");
 }

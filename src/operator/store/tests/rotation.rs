@@ -6,35 +6,35 @@ use jiff::SignedDuration;
 use kube::ResourceExt;
 use proptest::prelude::*;
 
-use super::super::rotation::CLIENTS_HAVE;
+use super::super::rotation::DEFAULT_CLIENT_GRACE_PERIOD;
 use super::super::step::Step;
-use super::world::{World, sample};
+use super::world::{World, sample_world};
 use domicile_api::conditions::{self, reasons};
 use domicile_api::labels;
 
-fn settled() -> World {
-    let mut world = sample();
+fn settled_world() -> World {
+    let mut world = sample_world();
     world.settle();
     assert_eq!(world.condition(conditions::READY).0, "True");
     world
 }
 
-fn ask(world: &mut World, value: &str) {
-    world.store(|s| {
+fn request_rotation(world: &mut World, value: &str) {
+    world.update_store(|s| {
         s.annotations_mut()
             .insert(labels::ROTATE_AUTHORITY.into(), value.into());
     });
 }
 
-fn asked(world: &World) -> bool {
+fn is_rotation_requested(world: &World) -> bool {
     world
-        .seen
+        .observed
         .store
         .annotations()
         .contains_key(labels::ROTATE_AUTHORITY)
 }
 
-fn certified(world: &World) -> (String, String) {
+fn certified_condition(world: &World) -> (String, String) {
     let (status, reason, message) = world.condition(conditions::CERTIFIED);
     assert_eq!(status, "True");
     (reason, message)
@@ -42,60 +42,60 @@ fn certified(world: &World) -> (String, String) {
 
 /// Returns the trusted CAs, with the active one first.
 fn bundle(world: &World) -> &str {
-    &world.seen.authorities.as_ref().unwrap().bundle
+    &world.observed.cas.as_ref().unwrap().bundle_fingerprint
 }
 
 fn signers(world: &World) -> BTreeSet<String> {
-    let all = world.seen.certificates.values();
-    all.filter_map(|f| f.signer.clone()).collect()
+    let certificates = world.observed.certificates.values();
+    certificates.filter_map(|f| f.signer.clone()).collect()
 }
 
-fn one(signer: &str) -> BTreeSet<String> {
+fn only_signer(signer: &str) -> BTreeSet<String> {
     [signer.to_owned()].into()
 }
 
-fn reasons_told(world: &World) -> Vec<&str> {
-    let all = world.told.iter().map(|(reason, _)| reason.as_str());
-    all.filter(|r| r.starts_with("Authority") || r.starts_with("Rotation"))
+fn rotation_event_reasons(world: &World) -> Vec<&str> {
+    let event_reasons = world.events.iter().map(|(reason, _)| reason.as_str());
+    event_reasons.filter(|r| r.starts_with("Authority") || r.starts_with("Rotation"))
         .collect()
 }
 
 #[test]
-fn an_authority_is_announced_signs_and_takes_the_place_of_the_former() {
-    let mut world = settled();
+fn rotation_adds_and_activates_new_ca_then_retires_old_one() {
+    let mut world = settled_world();
     assert_eq!(bundle(&world), "ca-1");
     assert_eq!(
-        certified(&world),
+        certified_condition(&world),
         (
             reasons::AS_SPECIFIED.to_owned(),
             "CA ca-1 is active and expires on 1979-12-30".to_owned()
         )
     );
-    ask(&mut world, "1h");
+    request_rotation(&mut world, "1h");
     world.settle();
-    assert!(!asked(&world), "the annotation is removed once the rotation starts");
+    assert!(!is_rotation_requested(&world), "the annotation is removed once the rotation starts");
     assert_eq!(bundle(&world), "ca-1+ca-2");
-    assert_eq!(signers(&world), one("ca-1"));
+    assert_eq!(signers(&world), only_signer("ca-1"));
     assert_eq!(
-        certified(&world).1,
+        certified_condition(&world).1,
         "CA rotation in progress: CA ca-2 becomes active at 1970-01-01T01:00:00Z; clients must load the new CA bundle before then"
     );
-    let app = world.seen.app_secret.clone();
-    let again = world.plan().again.unwrap();
-    assert_eq!(again.as_secs(), 3600);
+    let app_secret_hash = world.observed.app_secret_hash.clone();
+    let requeue_after = world.plan().requeue_after.unwrap();
+    assert_eq!(requeue_after.as_secs(), 3600);
 
     world.now += SignedDuration::from_mins(59);
     assert_eq!(world.settle(), 1);
-    assert_eq!(signers(&world), one("ca-1"));
+    assert_eq!(signers(&world), only_signer("ca-1"));
 
     world.now += SignedDuration::from_mins(1);
     world.settle();
-    assert_eq!(signers(&world), one("ca-2"));
+    assert_eq!(signers(&world), only_signer("ca-2"));
     assert_eq!(bundle(&world), "ca-2");
-    assert_ne!(world.seen.app_secret, app, "the application Secret gets the new bundle");
-    assert_eq!(certified(&world).0, reasons::AS_SPECIFIED);
+    assert_ne!(world.observed.app_secret_hash, app_secret_hash, "the application Secret gets the new bundle");
+    assert_eq!(certified_condition(&world).0, reasons::AS_SPECIFIED);
     assert_eq!(
-        reasons_told(&world),
+        rotation_event_reasons(&world),
         [
             "AuthorityAnnounced",
             "AuthoritySwitched",
@@ -105,119 +105,119 @@ fn an_authority_is_announced_signs_and_takes_the_place_of_the_former() {
 }
 
 #[test]
-fn it_waits_for_whoever_has_not_read_it_and_says_for_whom() {
-    let mut world = settled();
-    world.unread = ["consumers-2".to_owned()].into();
-    ask(&mut world, "0s");
+fn rotation_waits_for_lagging_instances_and_names_them() {
+    let mut world = settled_world();
+    world.stale_tls = ["consumers-2".to_owned()].into();
+    request_rotation(&mut world, "0s");
     world.settle();
     assert_eq!(bundle(&world), "ca-1+ca-2");
     assert_eq!(
-        certified(&world),
+        certified_condition(&world),
         (
             reasons::ROTATING.to_owned(),
             "CA rotation in progress: CA ca-2 replaces CA ca-1 once all instances trust it; waiting for consumers-2"
                 .to_owned()
         )
     );
-    world.unread.clear();
+    world.stale_tls.clear();
     world.run_pods();
-    world.unread = ["consumers-3".to_owned()].into();
+    world.stale_tls = ["consumers-3".to_owned()].into();
     world.settle();
     assert_eq!(bundle(&world), "ca-2+ca-1", "the old CA is still in use");
     assert_eq!(
-        certified(&world).1,
+        certified_condition(&world).1,
         "CA rotation in progress: CA ca-2 is active, and the previous CA remains trusted until all instances use new certificates; \
          waiting for consumers-3"
     );
-    world.unread.clear();
+    world.stale_tls.clear();
     world.run_pods();
-    world.unread = ["consumers-1".to_owned()].into();
+    world.stale_tls = ["consumers-1".to_owned()].into();
     world.settle();
     assert_eq!(bundle(&world), "ca-2");
     assert_eq!(
-        certified(&world),
+        certified_condition(&world),
         (
             reasons::ROTATING.to_owned(),
             "CA rotation in progress: CA ca-2 is active; waiting for consumers-1 to stop trusting the previous CA".to_owned()
         )
     );
-    ask(&mut world, "0s");
+    request_rotation(&mut world, "0s");
     world.settle();
-    assert!(asked(&world), "a new rotation waits for the current one");
-    world.unread.clear();
+    assert!(is_rotation_requested(&world), "a new rotation waits for the current one");
+    world.stale_tls.clear();
     world.run_pods();
     world.settle();
     assert_eq!(bundle(&world), "ca-3");
 }
 
 #[test]
-fn one_that_ends_within_half_a_year_is_replaced_unasked_and_certificates_are_renewed_meanwhile() {
-    let mut world = settled();
+fn rotates_ca_automatically_180_days_before_expiry() {
+    let mut world = settled_world();
     world.now += SignedDuration::from_hours(24 * (3650 - 181));
     world.settle();
     assert_eq!(bundle(&world), "ca-1", "only the certificates were renewed");
     world.now += SignedDuration::from_hours(48);
     world.settle();
     assert_eq!(bundle(&world), "ca-1+ca-2");
-    world.now += CLIENTS_HAVE;
+    world.now += DEFAULT_CLIENT_GRACE_PERIOD;
     world.settle();
     assert_eq!(bundle(&world), "ca-2");
 }
 
 #[test]
-fn a_paused_store_and_one_whose_policy_is_gone_keep_their_certificates_alive() {
+fn renews_certificates_while_paused_or_without_policy() {
     let pause: fn(&mut World) = |world| {
-        world.store(|s| {
+        world.update_store(|s| {
             let annotations = s.annotations_mut();
             annotations.insert(labels::PAUSE.into(), "true".into());
         });
     };
-    for stop in [pause, |world| world.seen.policy = None] {
-        let mut world = settled();
-        stop(&mut world);
+    for suspend in [pause, |world| world.observed.policy = None] {
+        let mut world = settled_world();
+        suspend(&mut world);
         assert!(world.plan().steps.is_empty());
         world.now += SignedDuration::from_hours(24 * 61);
         let renewed = world.plan().steps;
-        assert_eq!(renewed.len(), world.seen.certificates.len());
-        let issues = |step: &Step| matches!(step, Step::IssueCertificate { .. });
-        assert!(renewed.iter().all(issues), "{renewed:?}");
+        assert_eq!(renewed.len(), world.observed.certificates.len());
+        let issues_certificate = |step: &Step| matches!(step, Step::IssueCertificate { .. });
+        assert!(renewed.iter().all(issues_certificate), "{renewed:?}");
     }
 }
 
 #[test]
-fn a_lost_authority_is_made_anew_and_instances_still_know_each_other() {
-    let mut world = settled();
-    world.seen.authorities = None;
-    world.seen.secrets.remove("consumers-ca");
-    world.unread = ["consumers-2".to_owned()].into();
+fn recreates_lost_ca_without_breaking_mutual_trust() {
+    let mut world = settled_world();
+    world.observed.cas = None;
+    world.observed.secret_uids.remove("consumers-ca");
+    world.stale_tls = ["consumers-2".to_owned()].into();
     world.settle();
     assert_eq!(bundle(&world), "ca-2+ca-1");
-    assert_eq!(signers(&world), one("ca-1"), "consumers-2 does not trust the new CA yet");
-    world.unread.clear();
+    assert_eq!(signers(&world), only_signer("ca-1"), "consumers-2 does not trust the new CA yet");
+    world.stale_tls.clear();
     world.run_pods();
     world.settle();
-    assert_eq!(signers(&world), one("ca-2"));
+    assert_eq!(signers(&world), only_signer("ca-2"));
     assert_eq!(bundle(&world), "ca-2");
 }
 
 #[test]
-fn what_is_no_duration_is_refused_in_words() {
-    for (value, why) in [
+fn rejects_invalid_grace_period_with_event() {
+    for (value, cause) in [
         ("tomorrow", "the value is not a duration"),
         ("-1h", "the duration must not be negative"),
         ("1000h", "the duration must not exceed 30 days (720h)"),
         ("", "the value is not a duration"),
     ] {
-        let mut world = settled();
-        ask(&mut world, value);
+        let mut world = settled_world();
+        request_rotation(&mut world, value);
         world.settle();
-        assert!(!asked(&world));
+        assert!(!is_rotation_requested(&world));
         assert_eq!(bundle(&world), "ca-1");
-        let (_, note) = world.told.last().unwrap();
+        let (_, note) = world.events.last().unwrap();
         assert_eq!(
             *note,
             format!(
-                "invalid value {value:?} for the annotation domicile.dev/rotate-authority: {why}. Specify how long clients have to \
+                "invalid value {value:?} for the annotation domicile.dev/rotate-authority: {cause}. Specify how long clients have to \
                  load the new CA bundle, for example \"10m\""
             )
         );
@@ -225,11 +225,11 @@ fn what_is_no_duration_is_refused_in_words() {
 }
 
 #[test]
-fn a_certificate_that_could_not_be_renewed_for_weeks_is_told() {
-    let mut world = settled();
+fn reports_certificate_that_is_about_to_expire() {
+    let mut world = settled_world();
     world.now += SignedDuration::from_hours(24 * 85);
     let plan = world.plan();
-    world.say(&plan);
+    world.write_status(&plan);
     let (status, reason, message) = world.condition(conditions::CERTIFIED);
     assert_eq!(
         (status.as_str(), reason.as_str()),
@@ -239,33 +239,33 @@ fn a_certificate_that_could_not_be_renewed_for_weeks_is_told() {
 }
 
 #[derive(Clone, Debug)]
-enum Turn {
-    Ask(u8),
-    Wait(u16),
-    Read(usize),
-    ReadAll,
-    Lose,
-    Kill(usize),
-    Pass(u8),
+enum Action {
+    RequestRotation(u8),
+    WaitHours(u16),
+    ReloadSecret(usize),
+    ReloadAllSecrets,
+    LoseCa,
+    KillPod(usize),
+    Reconcile(u8),
 }
 
-fn turn() -> impl Strategy<Value = Turn> {
+fn action_strategy() -> impl Strategy<Value = Action> {
     prop_oneof![
-        2 => (0..3u8).prop_map(Turn::Ask),
-        3 => (0..2000u16).prop_map(Turn::Wait),
-        3 => (0..3usize).prop_map(Turn::Read),
-        2 => Just(Turn::ReadAll),
-        1 => Just(Turn::Lose),
-        1 => (0..3usize).prop_map(Turn::Kill),
-        4 => (1..8u8).prop_map(Turn::Pass),
+        2 => (0..3u8).prop_map(Action::RequestRotation),
+        3 => (0..2000u16).prop_map(Action::WaitHours),
+        3 => (0..3usize).prop_map(Action::ReloadSecret),
+        2 => Just(Action::ReloadAllSecrets),
+        1 => Just(Action::LoseCa),
+        1 => (0..3usize).prop_map(Action::KillPod),
+        4 => (1..8u8).prop_map(Action::Reconcile),
     ]
 }
 
 /// Returns the trusted CAs and the certificate's signer that each running instance reports.
-fn read(world: &World) -> BTreeMap<String, (Vec<String>, String)> {
-    let entries = world.seen.store.status.iter().flat_map(|s| &s.instances);
+fn reported_tls(world: &World) -> BTreeMap<String, (Vec<String>, String)> {
+    let entries = world.observed.store.status.iter().flat_map(|s| &s.instances);
     entries
-        .filter(|e| world.seen.pods.iter().any(|p| p.name_any() == e.name))
+        .filter(|e| world.observed.pods.iter().any(|p| p.name_any() == e.name))
         .filter_map(|e| {
             let signer = e.signed_by.clone()?;
             Some((e.name.clone(), (e.trusts.clone(), signer)))
@@ -280,81 +280,81 @@ proptest! {
     /// each other after every step. Once all Secrets have been reloaded, one CA remains and has
     /// signed every certificate.
     #[test]
-    fn any_two_instances_know_each_other_at_every_moment(turns in proptest::collection::vec(turn(), 1..30)) {
-        let mut world = settled();
-        let all: BTreeSet<String> = world.seen.pods.iter().map(ResourceExt::name_any).collect();
-        world.unread.clone_from(&all);
-        let known = |world: &World| {
-            let read = read(world);
-            for (a, (_, signer)) in &read {
-                for (b, (trusts, _)) in &read {
+    fn instances_trust_each_other_after_every_step(actions in proptest::collection::vec(action_strategy(), 1..30)) {
+        let mut world = settled_world();
+        let instances: BTreeSet<String> = world.observed.pods.iter().map(ResourceExt::name_any).collect();
+        world.stale_tls.clone_from(&instances);
+        let check_mutual_trust = |world: &World| {
+            let reported = reported_tls(world);
+            for (a, (_, signer)) in &reported {
+                for (b, (trusts, _)) in &reported {
                     prop_assert!(trusts.contains(signer), "{} trusts {:?} but {} is signed by {}", b, trusts, a, signer);
                 }
             }
             Ok(())
         };
-        for turn in &turns {
-            match turn {
-                Turn::Ask(n) => ask(&mut world, ["0s", "5m", "soon"][usize::from(*n)]),
-                Turn::Wait(hours) => world.now += SignedDuration::from_hours(i64::from(*hours)),
-                Turn::Read(n) => {
+        for action in &actions {
+            match action {
+                Action::RequestRotation(n) => request_rotation(&mut world, ["0s", "5m", "soon"][usize::from(*n)]),
+                Action::WaitHours(hours) => world.now += SignedDuration::from_hours(i64::from(*hours)),
+                Action::ReloadSecret(n) => {
                     let name = format!("consumers-{}", n + 1);
-                    world.unread.remove(&name);
+                    world.stale_tls.remove(&name);
                     world.run_pods();
-                    world.unread.clone_from(&all);
+                    world.stale_tls.clone_from(&instances);
                 }
-                Turn::ReadAll => {
-                    world.unread.clear();
+                Action::ReloadAllSecrets => {
+                    world.stale_tls.clear();
                     world.run_pods();
-                    world.unread.clone_from(&all);
+                    world.stale_tls.clone_from(&instances);
                 }
-                Turn::Lose => {
-                    world.seen.authorities = None;
-                    world.seen.secrets.remove("consumers-ca");
+                Action::LoseCa => {
+                    world.observed.cas = None;
+                    world.observed.secret_uids.remove("consumers-ca");
                 }
-                Turn::Kill(n) => {
+                Action::KillPod(n) => {
                     // The recreated pod starts with the current content of its Secret.
                     let name = format!("consumers-{}", n + 1);
-                    world.seen.pods.retain(|p| p.name_any() != name);
-                    world.unread.remove(&name);
+                    world.observed.pods.retain(|p| p.name_any() != name);
+                    world.stale_tls.remove(&name);
                     for _ in 0..2 {
                         for step in world.plan().steps {
                             world.execute(&step);
                         }
                         world.run_pods();
                     }
-                    world.unread.insert(name);
+                    world.stale_tls.insert(name);
                 }
-                Turn::Pass(steps) => {
+                Action::Reconcile(steps) => {
                     // The reconciliation may be interrupted after any step.
                     let plan = world.plan();
                     for step in plan.steps.iter().take(usize::from(*steps)) {
                         world.execute(step);
                         world.run_pods();
-                        known(&world)?;
+                        check_mutual_trust(&world)?;
                     }
-                    world.say(&plan);
+                    world.write_status(&plan);
                 }
             }
-            let late = matches!(turn, Turn::Wait(_)) && world.seen.certificates.values().any(|f| f.ending(world.now));
-            if late {
+            let renewal_overdue = matches!(action, Action::WaitHours(_)) && world.observed.certificates.values().any(|f| f.is_about_to_expire(world.now));
+            if renewal_overdue {
                 // No certificate was renewed for two months, which is outside the scope of this
                 // property.
                 return Ok(());
             }
-            known(&world)?;
+            check_mutual_trust(&world)?;
         }
-        world.unread.clear();
-        world.store(|s| { s.annotations_mut().clear(); });
+        world.stale_tls.clear();
+        world.update_store(|s| { s.annotations_mut().clear(); });
         for _ in 0..3 {
             world.run_pods();
             world.settle();
-            world.now += CLIENTS_HAVE;
+            world.now += DEFAULT_CLIENT_GRACE_PERIOD;
         }
-        let authorities = world.seen.authorities.clone().unwrap();
-        prop_assert_eq!(&authorities.bundle, &authorities.active.id);
-        prop_assert_eq!(signers(&world), one(&authorities.active.id));
-        let issues = |s: &Step| matches!(s, Step::IssueCertificate { .. });
-        prop_assert!(!world.plan().steps.iter().any(issues));
+        let cas = world.observed.cas.clone().unwrap();
+        prop_assert_eq!(&cas.bundle_fingerprint, &cas.active.id);
+        prop_assert_eq!(signers(&world), only_signer(&cas.active.id));
+        let issues_certificate = |s: &Step| matches!(s, Step::IssueCertificate { .. });
+        prop_assert!(!world.plan().steps.iter().any(issues_certificate));
     }
 }

@@ -9,143 +9,143 @@ use domicile_api::labels;
 use domicile_api::privacy_data_store::{DeletionPolicy, Durability};
 
 /// Returns two instances in us-west with local volumes, and a third node that is free.
-fn two() -> World {
+fn two_instance_world() -> World {
     let mut world = World::new(&[("us-west", 2)]);
-    world.local = true;
-    world.seen.nodes.push(node("w3", "us-west", "c"));
-    world.store(|s| {
+    world.local_volumes = true;
+    world.observed.nodes.push(node("w3", "us-west", "c"));
+    world.update_store(|s| {
         s.spec.durability = Durability::Required;
         s.spec.deletion_policy = DeletionPolicy::Retain;
     });
     world.settle();
-    assert_eq!(copies(&world), ["consumers-1", "consumers-2"]);
+    assert_eq!(pvc_names(&world), ["consumers-1", "consumers-2"]);
     world
 }
 
-fn copies(world: &World) -> Vec<String> {
-    let mut all: Vec<String> = world
-        .seen
-        .claims
+fn pvc_names(world: &World) -> Vec<String> {
+    let mut names: Vec<String> = world
+        .observed
+        .pvcs
         .iter()
         .map(ResourceExt::name_any)
         .collect();
-    all.sort();
-    all
+    names.sort();
+    names
 }
 
 fn node_of(world: &World, instance: &str) -> String {
-    let pod = world.seen.pods.iter().find(|p| p.name_any() == instance);
+    let pod = world.observed.pods.iter().find(|p| p.name_any() == instance);
     pod.unwrap().spec.clone().unwrap().node_name.unwrap()
 }
 
 /// Reconciles until the returning instance has reported and the surplus one has been removed.
-fn settle_again(world: &mut World) {
+fn settle_after_uncordon(world: &mut World) {
     for _ in 0..3 {
         world.run_pods();
         let plan = world.plan();
-        world.say(&plan);
+        world.write_status(&plan);
     }
     world.settle();
 }
 
-fn cordon(world: &mut World, name: &str, on: bool) {
+fn set_cordoned(world: &mut World, name: &str, cordoned: bool) {
     let node = world
-        .seen
+        .observed
         .nodes
         .iter_mut()
         .find(|n| n.name == name)
         .unwrap();
-    node.usable = !on;
-    if on {
-        world.seen.emptied.insert(name.to_owned());
+    node.usable = !cordoned;
+    if cordoned {
+        world.observed.cordoned_nodes.insert(name.to_owned());
     } else {
-        world.seen.emptied.remove(name);
+        world.observed.cordoned_nodes.remove(name);
     }
 }
 
 /// Returns `minAvailable` of the PodDisruptionBudget.
-fn budget(world: &World) -> i64 {
+fn min_available(world: &World) -> i64 {
     let key = (ChildKind::PodDisruptionBudget, "consumers".to_owned());
-    world.seen.children[&key].data["spec"]["minAvailable"]
+    world.observed.children[&key].data["spec"]["minAvailable"]
         .as_i64()
         .unwrap()
 }
 
 fn evict(world: &mut World, instance: &str) {
     assert!(
-        i64::try_from(world.seen.pods.len()).unwrap() > budget(world),
+        i64::try_from(world.observed.pods.len()).unwrap() > min_available(world),
         "the PodDisruptionBudget blocks the eviction"
     );
-    world.seen.pods.retain(|p| p.name_any() != instance);
+    world.observed.pods.retain(|p| p.name_any() != instance);
 }
 
 #[test]
-fn another_copy_is_made_before_a_node_is_emptied_and_leaves_no_volume() {
-    let mut world = two();
-    assert_eq!(budget(&world), 2);
+fn adds_temporary_standby_for_drain_and_deletes_its_pvc() {
+    let mut world = two_instance_world();
+    assert_eq!(min_available(&world), 2);
     let node = node_of(&world, "consumers-2");
-    cordon(&mut world, &node, true);
+    set_cordoned(&mut world, &node, true);
     world.settle();
     assert_eq!(
-        copies(&world),
+        pvc_names(&world),
         ["consumers-1", "consumers-2", "consumers-3"]
     );
-    let said = world.condition(DURABLE).2;
-    assert!(said.contains("adding a temporary standby"), "{said}");
+    let message = world.condition(DURABLE).2;
+    assert!(message.contains("adding a temporary standby"), "{message}");
     // The evicted pod waits for its node, and the temporary standby stays until it is back.
     evict(&mut world, "consumers-2");
     world.settle();
-    assert_eq!(copies(&world).len(), 3);
-    assert_eq!(budget(&world), 2);
-    cordon(&mut world, &node, false);
-    settle_again(&mut world);
-    assert_eq!(copies(&world), ["consumers-1", "consumers-2"]);
-    assert_eq!(world.seen.pods.len(), 2);
+    assert_eq!(pvc_names(&world).len(), 3);
+    assert_eq!(min_available(&world), 2);
+    set_cordoned(&mut world, &node, false);
+    settle_after_uncordon(&mut world);
+    assert_eq!(pvc_names(&world), ["consumers-1", "consumers-2"]);
+    assert_eq!(world.observed.pods.len(), 2);
     assert_eq!(world.condition(READY).0, "True");
 }
 
 #[test]
-fn the_copy_that_has_become_primary_stays_like_any_other() {
-    let mut world = two();
+fn promoted_temporary_standby_becomes_permanent() {
+    let mut world = two_instance_world();
     let node = node_of(&world, "consumers-1");
-    cordon(&mut world, &node, true);
+    set_cordoned(&mut world, &node, true);
     world.settle();
     // The temporary standby takes over, as if the second instance were briefly unavailable.
     evict(&mut world, "consumers-1");
-    world.store(|s| {
+    world.update_store(|s| {
         let status = s.status.as_mut().unwrap();
         (status.primary, status.term) = (Some("consumers-3".into()), Some(5));
     });
     world.settle();
-    cordon(&mut world, &node, false);
-    settle_again(&mut world);
-    let left = copies(&world);
+    set_cordoned(&mut world, &node, false);
+    settle_after_uncordon(&mut world);
+    let remaining = pvc_names(&world);
     assert!(
-        left.len() == 2 && left.contains(&"consumers-3".to_owned()),
-        "{left:?}"
+        remaining.len() == 2 && remaining.contains(&"consumers-3".to_owned()),
+        "{remaining:?}"
     );
-    let marked = |c: &k8s_openapi::api::core::v1::PersistentVolumeClaim| {
+    let is_temporary = |c: &k8s_openapi::api::core::v1::PersistentVolumeClaim| {
         c.annotations().contains_key(labels::SPARE)
     };
-    assert!(!world.seen.claims.iter().any(marked));
+    assert!(!world.observed.pvcs.iter().any(is_temporary));
 }
 
 #[test]
-fn nothing_is_copied_where_there_is_no_node_or_too_much_or_no_need() {
-    let unchanged = |change: &dyn Fn(&mut World)| {
-        let mut world = two();
+fn skips_standby_without_free_node_or_if_unneeded_or_too_large() {
+    let assert_no_standby = |change: &dyn Fn(&mut World)| {
+        let mut world = two_instance_world();
         change(&mut world);
         world.settle();
         let node = node_of(&world, "consumers-2");
-        cordon(&mut world, &node, true);
+        set_cordoned(&mut world, &node, true);
         world.settle();
-        assert_eq!(copies(&world).len(), 2);
+        assert_eq!(pvc_names(&world).len(), 2);
     };
-    unchanged(&|world| cordon(world, "w3", true));
-    unchanged(&|world| world.store(|s| s.spec.durability = Durability::Preferred));
-    unchanged(&|world| {
-        for claim in &mut world.seen.claims {
-            super::world::set_size(claim, "200Gi");
+    assert_no_standby(&|world| set_cordoned(world, "w3", true));
+    assert_no_standby(&|world| world.update_store(|s| s.spec.durability = Durability::Preferred));
+    assert_no_standby(&|world| {
+        for pvc in &mut world.observed.pvcs {
+            super::world::set_size(pvc, "200Gi");
         }
     });
 }

@@ -5,24 +5,24 @@ use std::sync::Arc;
 
 use kube::ResourceExt;
 
-use super::super::outside_copies::GRACE;
-use super::super::plan::StopOrder;
-use super::drift::{names, notes, on, pass, primary, relabel, set, spread, stamp, wait};
+use super::super::outside_copies::FENCE_GRACE_PERIOD;
+use super::super::plan::StopMode;
+use super::drift::{pod_names, event_notes, node_of, reconcile, primary_name, relabel, name_set, spread_world, sync_region_labels, advance_time};
 use super::world::{World, policy, store};
-use crate::common::settings::Forbearance;
+use crate::common::settings::EnforcementLimits;
 use domicile_api::conditions::{self, reasons};
 use domicile_api::labels;
 
 #[test]
-fn a_policy_narrowed_while_in_use_stops_what_it_forbids_after_a_while_and_nothing_else() {
-    let mut world = spread();
-    let before = world.digest();
-    let wide = world.seen.policy.clone();
-    world.seen.policy = Some(policy(&["us-west"], &["us-west"]));
-    pass(&mut world);
-    wait(&mut world, Forbearance::default().grace - GRACE);
+fn narrowed_policy_stops_forbidden_instance_after_grace_period() {
+    let mut world = spread_world();
+    let before = world.snapshot();
+    let wide = world.observed.policy.clone();
+    world.observed.policy = Some(policy(&["us-west"], &["us-west"]));
+    reconcile(&mut world);
+    advance_time(&mut world, EnforcementLimits::default().grace - FENCE_GRACE_PERIOD);
     world.settle();
-    assert_eq!(names(&world).len(), 3);
+    assert_eq!(pod_names(&world).len(), 3);
     let (status, reason, message) = world.condition(conditions::RESIDENT);
     assert_eq!(
         (status.as_str(), reason.as_str()),
@@ -38,21 +38,21 @@ fn a_policy_narrowed_while_in_use_stops_what_it_forbids_after_a_while_and_nothin
             .replace("WORD", message.rsplit('=').next().unwrap())
     );
     // Reverting the policy in time leaves the store unchanged.
-    let narrow = std::mem::replace(&mut world.seen.policy, wide);
+    let narrow = std::mem::replace(&mut world.observed.policy, wide);
     world.settle();
-    assert_eq!(world.digest(), before);
+    assert_eq!(world.snapshot(), before);
     assert_eq!(world.condition(conditions::READY).0, "True");
     // The next violation gets the full grace period again.
-    world.seen.policy = narrow;
-    pass(&mut world);
-    wait(&mut world, GRACE + GRACE);
+    world.observed.policy = narrow;
+    reconcile(&mut world);
+    advance_time(&mut world, FENCE_GRACE_PERIOD + FENCE_GRACE_PERIOD);
     world.settle();
-    assert_eq!(names(&world).len(), 3);
-    wait(&mut world, Forbearance::default().grace);
-    pass(&mut world);
-    wait(&mut world, GRACE);
+    assert_eq!(pod_names(&world).len(), 3);
+    advance_time(&mut world, EnforcementLimits::default().grace);
+    reconcile(&mut world);
+    advance_time(&mut world, FENCE_GRACE_PERIOD);
     world.settle();
-    assert_eq!(names(&world), set(&["consumers-1", "consumers-2"]));
+    assert_eq!(pod_names(&world), name_set(&["consumers-1", "consumers-2"]));
     assert_eq!(world.condition(conditions::AVAILABLE).0, "True");
     assert_eq!(
         world.condition(conditions::STALLED).1,
@@ -60,11 +60,11 @@ fn a_policy_narrowed_while_in_use_stops_what_it_forbids_after_a_while_and_nothin
     );
     // Once the spec matches the policy, only the retained PVC is still reported.
     let spec = store(&[("us-west", 2)]).spec;
-    world.store(|s| s.spec = spec);
+    world.update_store(|s| s.spec = spec);
     world.settle();
     assert_eq!(world.condition(conditions::RESIDENT).1, reasons::FENCED);
     assert_eq!(
-        world.seen.store.status.as_ref().unwrap().summary.as_deref(),
+        world.observed.store.status.as_ref().unwrap().summary.as_deref(),
         Some("2/2")
     );
 }
@@ -72,16 +72,16 @@ fn a_policy_narrowed_while_in_use_stops_what_it_forbids_after_a_while_and_nothin
 /// A primary that the new policy forbids switches over at once, which is harmless. Instances that
 /// the store needs for writes keep running until a user confirms, and then all of them are stopped.
 #[test]
-fn what_the_store_cannot_do_without_is_stopped_by_a_persons_word_only() {
-    let mut world = spread();
-    world.seen.policy = Some(policy(&["us-east"], &["us-east"]));
+fn stops_instances_needed_for_writes_only_after_confirmation() {
+    let mut world = spread_world();
+    world.observed.policy = Some(policy(&["us-east"], &["us-east"]));
     world.settle();
-    assert_eq!(primary(&world), "consumers-3");
+    assert_eq!(primary_name(&world), "consumers-3");
     for _ in 0..3 {
-        wait(&mut world, Forbearance::default().grace);
+        advance_time(&mut world, EnforcementLimits::default().grace);
         world.settle();
     }
-    assert_eq!(names(&world).len(), 3);
+    assert_eq!(pod_names(&world).len(), 3);
     assert_eq!(world.condition(conditions::AVAILABLE).0, "True");
     let (_, _, message) = world.condition(conditions::RESIDENT);
     assert!(
@@ -89,44 +89,44 @@ fn what_the_store_cannot_do_without_is_stopped_by_a_persons_word_only() {
         "{message}"
     );
 
-    let say = |world: &mut World, word: &str| {
-        let (key, word) = (labels::STOP_OUTSIDE.to_owned(), word.to_owned());
-        world.store(|s| drop(s.annotations_mut().insert(key, word)));
+    let confirm = |world: &mut World, token: &str| {
+        let (key, token) = (labels::STOP_OUTSIDE.to_owned(), token.to_owned());
+        world.update_store(|s| drop(s.annotations_mut().insert(key, token)));
     };
-    say(&mut world, "yes");
+    confirm(&mut world, "yes");
     world.settle();
-    assert_eq!(names(&world).len(), 3, "a wrong token stops nothing");
-    assert_eq!(notes(&world, reasons::NOT_CONFIRMED).len(), 1);
-    say(&mut world, message.rsplit('=').next().unwrap());
-    pass(&mut world);
-    wait(&mut world, GRACE);
+    assert_eq!(pod_names(&world).len(), 3, "a wrong token stops nothing");
+    assert_eq!(event_notes(&world, reasons::NOT_CONFIRMED).len(), 1);
+    confirm(&mut world, message.rsplit('=').next().unwrap());
+    reconcile(&mut world);
+    advance_time(&mut world, FENCE_GRACE_PERIOD);
     world.settle();
-    assert_eq!(names(&world), set(&["consumers-3"]));
-    assert!(world.seen.store.annotations().is_empty());
+    assert_eq!(pod_names(&world), name_set(&["consumers-3"]));
+    assert!(world.observed.store.annotations().is_empty());
 }
 
 /// The pod would be deleted for the new image and could not be scheduled again.
 #[test]
-fn an_upgrade_replaces_no_copy_that_serves_and_could_not_come_back() {
+fn rolling_update_skips_pods_that_could_not_be_recreated() {
     type Mistake = fn(&mut World);
     let mistakes: [Mistake; 2] = [
-        |world| world.seen.policy = Some(policy(&["eu-central"], &["eu-central"])),
-        |world| world.seen.regions.clear(),
+        |world| world.observed.policy = Some(policy(&["eu-central"], &["eu-central"])),
+        |world| world.observed.regions.clear(),
     ];
     for mistake in mistakes {
-        let mut world = spread();
+        let mut world = spread_world();
         let uids = |world: &World| -> Vec<Option<String>> {
-            world.seen.pods.iter().map(ResourceExt::uid).collect()
+            world.observed.pods.iter().map(ResourceExt::uid).collect()
         };
         let before = uids(&world);
-        let (policy, regions) = (world.seen.policy.clone(), world.seen.regions.clone());
+        let (policy, regions) = (world.observed.policy.clone(), world.observed.regions.clone());
         mistake(&mut world);
-        stamp(&mut world);
-        world.store(|s| s.spec.postgres.image = "postgres:18".into());
+        sync_region_labels(&mut world);
+        world.update_store(|s| s.spec.postgres.image = "postgres:18".into());
         world.settle();
         assert_eq!(uids(&world), before);
-        (world.seen.policy, world.seen.regions) = (policy, regions);
-        stamp(&mut world);
+        (world.observed.policy, world.observed.regions) = (policy, regions);
+        sync_region_labels(&mut world);
         world.settle();
         assert!(uids(&world).iter().all(|uid| !before.contains(uid)));
         assert_eq!(world.condition(conditions::READY).0, "True");
@@ -135,22 +135,22 @@ fn an_upgrade_replaces_no_copy_that_serves_and_could_not_come_back() {
 
 /// A Region has one wrong character, but no node has moved.
 #[test]
-fn a_typo_in_a_region_stops_nothing_and_is_forgotten_once_it_is_mended() {
-    let mut world = spread();
-    let before = (names(&world), 3);
-    let right = world.seen.regions.clone();
-    for region in &mut world.seen.regions {
-        let mut wrong = (**region).clone();
-        for value in wrong.spec.nodes.labels.values_mut() {
+fn typo_in_region_stops_nothing_and_store_recovers_after_fix() {
+    let mut world = spread_world();
+    let before = (pod_names(&world), 3);
+    let correct_regions = world.observed.regions.clone();
+    for region in &mut world.observed.regions {
+        let mut mistyped = (**region).clone();
+        for value in mistyped.spec.nodes.labels.values_mut() {
             *value = value.replace("us-west", "uswest");
         }
-        *region = Arc::new(wrong);
+        *region = Arc::new(mistyped);
     }
-    stamp(&mut world);
-    pass(&mut world);
-    wait(&mut world, Forbearance::default().grace * 3);
+    sync_region_labels(&mut world);
+    reconcile(&mut world);
+    advance_time(&mut world, EnforcementLimits::default().grace * 3);
     world.settle();
-    assert_eq!(names(&world).len(), 3);
+    assert_eq!(pod_names(&world).len(), 3);
     let (status, _, message) = world.condition(conditions::RESIDENT);
     assert_eq!(status, "Unknown");
     assert_eq!(
@@ -160,53 +160,53 @@ fn a_typo_in_a_region_stops_nothing_and_is_forgotten_once_it_is_mended() {
     );
     // The primary dies in the meantime. A standby takes over, and the old primary's pod matches no
     // node.
-    world.seen.pods.retain(|p| p.name_any() != "consumers-1");
+    world.observed.pods.retain(|p| p.name_any() != "consumers-1");
     world.settle();
-    assert_eq!(primary(&world), "consumers-2");
-    assert_eq!(on(&world, "consumers-1"), None);
-    world.seen.regions = right;
-    stamp(&mut world);
+    assert_eq!(primary_name(&world), "consumers-2");
+    assert_eq!(node_of(&world, "consumers-1"), None);
+    world.observed.regions = correct_regions;
+    sync_region_labels(&mut world);
     world.settle();
     assert_eq!(world.condition(conditions::READY).0, "True");
-    assert_eq!(on(&world, "consumers-1").as_deref(), Some("w1"));
-    assert_eq!((names(&world), world.seen.claims.len()), before);
+    assert_eq!(node_of(&world, "consumers-1").as_deref(), Some("w1"));
+    assert_eq!((pod_names(&world), world.observed.pvcs.len()), before);
 }
 
 /// The operator has just reached its rate limit for stopping stores.
 #[test]
-fn a_store_whose_turn_it_is_not_goes_on_unless_a_person_wants_it_stopped() {
+fn rate_limited_store_keeps_running_until_stop_is_confirmed() {
     let mut world = World::new(&[("us-west", 1)]);
-    world.local = true;
+    world.local_volumes = true;
     world.settle();
     relabel(&mut world, "w1", "eu-central");
-    assert_eq!(world.plan().stops_the_store, Some(StopOrder::InTurn));
-    world.seen.held_back = true;
+    assert_eq!(world.plan().stop_mode, Some(StopMode::RateLimited));
+    world.observed.stop_deferred = true;
     for _ in 0..3 {
-        pass(&mut world);
-        wait(&mut world, GRACE);
+        reconcile(&mut world);
+        advance_time(&mut world, FENCE_GRACE_PERIOD);
     }
-    assert_eq!(names(&world).len(), 1);
+    assert_eq!(pod_names(&world).len(), 1);
     assert_eq!(world.condition(conditions::AVAILABLE).0, "True");
     let (_, reason, message) = world.condition(conditions::RESIDENT);
     assert_eq!(reason, reasons::OUTSIDE);
     // The pod fails a probe in the meantime.
-    let ready = world.seen.pods[0].status.take();
-    assert_eq!(world.plan().stops_the_store, Some(StopOrder::InTurn));
-    assert!(notes(&world, reasons::FENCED).is_empty());
-    world.seen.pods[0].status = ready;
-    let word = message.rsplit('=').next().unwrap().to_owned();
-    world.store(|s| {
+    let ready = world.observed.pods[0].status.take();
+    assert_eq!(world.plan().stop_mode, Some(StopMode::RateLimited));
+    assert!(event_notes(&world, reasons::FENCED).is_empty());
+    world.observed.pods[0].status = ready;
+    let token = message.rsplit('=').next().unwrap().to_owned();
+    world.update_store(|s| {
         drop(
             s.annotations_mut()
-                .insert(labels::STOP_OUTSIDE.into(), word),
+                .insert(labels::STOP_OUTSIDE.into(), token),
         );
     });
-    assert_eq!(world.plan().stops_the_store, Some(StopOrder::Now));
+    assert_eq!(world.plan().stop_mode, Some(StopMode::Immediate));
     // The confirmation is consumed once. After that, the store holds a permit from the rate
     // limiter.
-    pass(&mut world);
-    world.seen.held_back = false;
-    wait(&mut world, GRACE);
-    pass(&mut world);
-    assert_eq!(on(&world, "consumers-1"), None);
+    reconcile(&mut world);
+    world.observed.stop_deferred = false;
+    advance_time(&mut world, FENCE_GRACE_PERIOD);
+    reconcile(&mut world);
+    assert_eq!(node_of(&world, "consumers-1"), None);
 }

@@ -10,19 +10,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::super::elsewhere;
-use super::super::instances::bound;
-use super::super::lost_volumes::VolumeReach;
-use super::super::observe::Observed;
+use super::super::instances::is_bound;
+use super::super::lost_volumes::VolumeInfo;
+use super::super::observe::ObservedState;
 use super::super::plan::{Plan, plan};
 use super::super::primary::{self, Leader};
 use super::super::report;
 use super::super::role_secrets::RoleSecrets;
-use super::super::step::{Object, Step};
-use super::super::tolerated_copies::Mark;
-use crate::common::certificates::{Authorities, CertificateFacts, KnownAuthority};
-use crate::common::pods::pod_ready;
+use super::super::step::{ObjectKind, Step};
+use super::super::tolerated_copies::ViolationMark;
+use crate::common::certificates::{CaSet, CertificateInfo, CaInfo};
+use crate::common::pods::is_pod_ready;
 use crate::common::selectors;
-use crate::common::settings::{Forbearance, Settings};
+use crate::common::settings::{EnforcementLimits, Settings};
 use domicile_api::privacy_data_store::{AgreedConfiguration, InstanceRole, InstanceStatus};
 use domicile_api::region::{NodeWitnesses, RegionSpec};
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, labels, names};
@@ -98,19 +98,19 @@ pub(super) fn store(placement: &[(&str, i32)]) -> PrivacyDataStore {
 /// An in-memory cluster that executes the steps of a plan.
 #[derive(Clone, Debug)]
 pub(super) struct World {
-    pub(super) seen: Observed,
+    pub(super) observed: ObservedState,
     pub(super) settings: Settings,
-    uids: u32,
+    uid_counter: u32,
     /// The simulated time.
     pub(super) now: Timestamp,
     /// Whether each volume is pinned to the node that first used it.
-    pub(super) local: bool,
+    pub(super) local_volumes: bool,
     /// The emitted events, as reason and note.
-    pub(super) told: Vec<(String, String)>,
+    pub(super) events: Vec<(String, String)>,
     /// The number of CAs created so far.
-    made: u32,
+    ca_counter: u32,
     /// The instances that have not yet received their updated TLS Secret.
-    pub(super) unread: BTreeSet<String>,
+    pub(super) stale_tls: BTreeSet<String>,
 }
 
 impl World {
@@ -122,69 +122,69 @@ impl World {
             node("c1", "eu-central", "a"),
         ];
         Self {
-            seen: Observed {
+            observed: ObservedState {
                 store: Arc::new(store(placement)),
                 namespace_labels: BTreeMap::new(),
-                not_here: None,
-                shared: None,
+                cluster_mismatch: None,
+                shared_secret: None,
                 witness: None,
-                namespace_ending: false,
+                namespace_terminating: false,
                 policy: Some(policy(&["us-west"], &["us-west", "us-east"])),
-                ceiling: None,
-                storage_class: super::super::observe::StorageClassSeen::NotNeeded,
-                growable: BTreeMap::new(),
+                namespace_policy: None,
+                storage_class: super::super::observe::ObservedStorageClass::NotNeeded,
+                expandable_classes: BTreeMap::new(),
                 regions: ["eu-central", "us-east", "us-west"].map(region).into(),
                 nodes,
-                emptied: BTreeSet::new(),
-                makes_spare: false,
+                cordoned_nodes: BTreeSet::new(),
+                adding_temporary_standby: false,
                 pods: vec![],
-                claims: vec![],
+                pvcs: vec![],
                 children: BTreeMap::new(),
-                authorities: None,
+                cas: None,
                 certificates: BTreeMap::new(),
-                app_secret: None,
-                other_ways: BTreeMap::new(),
+                app_secret_hash: None,
+                variant_secret_hashes: BTreeMap::new(),
                 unusable_password: None,
                 roles: RoleSecrets {
-                    handed_over: true,
+                    passwords_synced: true,
                     ..RoleSecrets::default()
                 },
-                secrets: BTreeMap::new(),
+                secret_uids: BTreeMap::new(),
                 volumes: BTreeMap::new(),
                 refused_image: None,
-                inherited: vec![],
-                announced_failover: None,
-                forbearance: Forbearance::default(),
-                held_back: false,
-                keeps: vec![],
+                predecessor_objects: vec![],
+                reported_failover_term: None,
+                enforcement_limits: EnforcementLimits::default(),
+                stop_deferred: false,
+                blocking_workflows: vec![],
             },
             settings: settings(),
-            uids: 0,
+            uid_counter: 0,
             now: NOW,
-            local: false,
-            told: vec![],
-            made: 0,
-            unread: BTreeSet::new(),
+            local_volumes: false,
+            events: vec![],
+            ca_counter: 0,
+            stale_tls: BTreeSet::new(),
         }
     }
 
-    fn new_authority(&mut self) -> KnownAuthority {
-        self.made += 1;
-        KnownAuthority {
-            id: format!("ca-{}", self.made),
+    fn new_ca(&mut self) -> CaInfo {
+        self.ca_counter += 1;
+        CaInfo {
+            id: format!("ca-{}", self.ca_counter),
             not_after: self.now + SignedDuration::from_hours(24 * 3650),
         }
     }
 
-    fn hold(&mut self, active: KnownAuthority, next: Option<KnownAuthority>, mut old: Vec<String>) {
+    fn set_cas(&mut self, active: CaInfo, next: Option<CaInfo>, mut old: Vec<String>) {
         old.retain(|id| *id != active.id);
         let next_id = next.as_ref().map(|n| n.id.clone());
-        let all = [active.id.clone()]
+        let ids = [active.id.clone()]
             .into_iter()
             .chain(next_id)
             .chain(old.clone());
-        self.seen.authorities = Some(Authorities {
-            bundle: all.collect::<Vec<_>>().join("+"),
+        self.observed.cas = Some(CaSet {
+            bundle_fingerprint: ids.collect::<Vec<_>>().join("+"),
             active,
             next,
             old,
@@ -193,169 +193,169 @@ impl World {
     }
 
     pub(super) fn plan(&self) -> Plan {
-        plan(&self.seen, &self.settings, self.now)
+        plan(&self.observed, &self.settings, self.now)
     }
 
-    pub(super) fn uid(&mut self) -> String {
-        self.uids += 1;
-        format!("uid-{}", self.uids)
+    pub(super) fn next_uid(&mut self) -> String {
+        self.uid_counter += 1;
+        format!("uid-{}", self.uid_counter)
     }
 
-    pub(super) fn store(&mut self, change: impl FnOnce(&mut PrivacyDataStore)) {
-        let mut store = (*self.seen.store).clone();
+    pub(super) fn update_store(&mut self, change: impl FnOnce(&mut PrivacyDataStore)) {
+        let mut store = (*self.observed.store).clone();
         change(&mut store);
-        self.seen.store = Arc::new(store);
+        self.observed.store = Arc::new(store);
     }
 
     pub(super) fn execute(&mut self, step: &Step) {
-        let uid = self.uid();
+        let uid = self.next_uid();
         match step.clone() {
             Step::AddFinalizer => {
-                self.store(|s| s.finalizers_mut().push(labels::STORE_FINALIZER.into()));
+                self.update_store(|s| s.finalizers_mut().push(labels::STORE_FINALIZER.into()));
             }
-            Step::RemoveFinalizer => self.store(|s| s.finalizers_mut().clear()),
+            Step::RemoveFinalizer => self.update_store(|s| s.finalizers_mut().clear()),
             Step::RecordPrimary {
                 name,
                 term,
-                instead_of,
-            } => self.store(|s| {
+                previous: instead_of,
+            } => self.update_store(|s| {
                 let status = s.status.get_or_insert_default();
                 assert_eq!(status.primary, instead_of, "the recorded primary changed since planning");
                 assert!(status.term.is_none_or(|t| t < term), "the term must increase");
                 status.primary = Some(name);
                 status.term = Some(term);
             }),
-            Step::CreateAuthority => {
-                let active = self.new_authority();
-                let certificates = self.seen.certificates.values();
+            Step::CreateCa => {
+                let active = self.new_ca();
+                let certificates = self.observed.certificates.values();
                 let old: BTreeSet<String> = certificates
-                    .flat_map(|f| f.bundle.split('+').map(str::to_owned))
+                    .flat_map(|f| f.bundle_fingerprint.split('+').map(str::to_owned))
                     .collect();
-                self.hold(active, None, old.into_iter().collect());
-                self.seen
-                    .secrets
-                    .insert(names::ca_secret(&self.seen.store.name_any()), uid);
+                self.set_cas(active, None, old.into_iter().collect());
+                self.observed
+                    .secret_uids
+                    .insert(names::ca_secret(&self.observed.store.name_any()), uid);
             }
-            Step::AnnounceAuthority { switch_after } => {
-                let a = self.seen.authorities.clone().unwrap();
-                assert_eq!(a.next, None, "a CA rotation is already in progress");
-                let next = self.new_authority();
-                self.hold(a.active, Some(next), a.old);
-                self.seen.authorities.as_mut().unwrap().switch_after = Some(switch_after);
+            Step::AddNextCa { switch_after } => {
+                let cas = self.observed.cas.clone().unwrap();
+                assert_eq!(cas.next, None, "a CA rotation is already in progress");
+                let next = self.new_ca();
+                self.set_cas(cas.active, Some(next), cas.old);
+                self.observed.cas.as_mut().unwrap().switch_after = Some(switch_after);
             }
-            Step::SwitchAuthority { next } => {
-                let mut a = self.seen.authorities.clone().unwrap();
-                let successor = a.next.take().unwrap();
+            Step::ActivateNextCa { next } => {
+                let mut cas = self.observed.cas.clone().unwrap();
+                let successor = cas.next.take().unwrap();
                 assert_eq!(successor.id, next);
-                a.old.push(a.active.id);
-                self.hold(successor, None, a.old);
+                cas.old.push(cas.active.id);
+                self.set_cas(successor, None, cas.old);
             }
-            Step::RetireAuthorities { active } => {
-                let a = self.seen.authorities.clone().unwrap();
-                assert_eq!(a.active.id, active);
-                self.hold(a.active, a.next, vec![]);
+            Step::RetireOldCas { active } => {
+                let cas = self.observed.cas.clone().unwrap();
+                assert_eq!(cas.active.id, active);
+                self.set_cas(cas.active, cas.next, vec![]);
             }
-            Step::Entrust { instance } => {
-                let bundle = self.seen.authorities.as_ref().unwrap().bundle.clone();
-                self.seen.certificates.get_mut(&instance).unwrap().bundle = bundle;
+            Step::UpdateCaBundle { instance } => {
+                let bundle = self.observed.cas.as_ref().unwrap().bundle_fingerprint.clone();
+                self.observed.certificates.get_mut(&instance).unwrap().bundle_fingerprint = bundle;
             }
             Step::IssueCertificate { instance, names } => {
-                let authorities = self.seen.authorities.as_ref();
-                let authorities = authorities.expect("the CA must exist before a certificate is issued");
-                let mut facts = facts(authorities, &names);
-                facts.not_before = self.now;
-                facts.not_after = self.now + SignedDuration::from_hours(24 * 90);
-                self.seen.certificates.insert(instance.clone(), facts);
-                self.seen.secrets.insert(names::tls_secret(&instance), uid);
+                let cas = self.observed.cas.as_ref();
+                let cas = cas.expect("the CA must exist before a certificate is issued");
+                let mut certificate = certificate_info(cas, &names);
+                certificate.not_before = self.now;
+                certificate.not_after = self.now + SignedDuration::from_hours(24 * 90);
+                self.observed.certificates.insert(instance.clone(), certificate);
+                self.observed.secret_uids.insert(names::tls_secret(&instance), uid);
             }
             Step::WriteAppSecret(secret) => {
-                let bundle = &self.seen.authorities.as_ref().unwrap().bundle;
-                self.seen.app_secret = Some(secret.hash(bundle));
-                self.seen
-                    .secrets
-                    .insert(names::app_secret(&self.seen.store.name_any()), uid);
+                let bundle = &self.observed.cas.as_ref().unwrap().bundle_fingerprint;
+                self.observed.app_secret_hash = Some(secret.hash(bundle));
+                self.observed
+                    .secret_uids
+                    .insert(names::app_secret(&self.observed.store.name_any()), uid);
             }
-            Step::WriteWaySecret(secret) => {
-                let bundle = &self.seen.authorities.as_ref().unwrap().bundle;
+            Step::WriteVariantSecret(secret) => {
+                let bundle = &self.observed.cas.as_ref().unwrap().bundle_fingerprint;
                 let hash = secret.hash(bundle);
-                self.seen.other_ways.insert(secret.way, hash);
-                let name = secret.way.secret(&self.seen.store.name_any());
-                self.seen.secrets.insert(name, uid);
+                self.observed.variant_secret_hashes.insert(secret.variant, hash);
+                let name = secret.variant.secret_name(&self.observed.store.name_any());
+                self.observed.secret_uids.insert(name, uid);
             }
             Step::WriteRoleSecret(secret) => {
-                let bundle = &self.seen.authorities.as_ref().unwrap().bundle;
-                let seen = self.seen.roles.seen.entry(secret.username.clone());
-                seen.or_default().secret = Some(secret.hash(bundle));
-                self.seen.roles.handed_over = false;
+                let bundle = &self.observed.cas.as_ref().unwrap().bundle_fingerprint;
+                let role_entry = self.observed.roles.by_role.entry(secret.username.clone());
+                role_entry.or_default().secret_hash = Some(secret.hash(bundle));
+                self.observed.roles.passwords_synced = false;
             }
-            Step::HandOverPasswords => self.seen.roles.handed_over = true,
-            Step::WriteWitnessSecret => self.seen.witness = Some(Ok(true)),
+            Step::SyncRolePasswords => self.observed.roles.passwords_synced = true,
+            Step::WriteWitnessSecret => self.observed.witness = Some(Ok(true)),
             Step::Create(object, mut value) => {
                 value["metadata"]["uid"] = json!(uid);
                 self.create(object, *value);
             }
             Step::Update(kind, object) => {
-                self.seen
+                self.observed
                     .children
                     .insert((kind, object.name_any()), *object);
             }
             Step::Delete { object, name, uid } => self.delete(object, &name, &uid),
-            Step::Fence { name, uid } => self.delete(Object::Pod, &name, &uid),
-            Step::MarkPrimaryVolume { name, term, .. } => {
-                let claim = self
-                    .seen
-                    .claims
+            Step::Fence { name, uid } => self.delete(ObjectKind::Pod, &name, &uid),
+            Step::AnnotatePrimaryPvc { name, term, .. } => {
+                let pvc = self
+                    .observed
+                    .pvcs
                     .iter_mut()
                     .find(|c| c.name_any() == name)
                     .unwrap();
-                claim
+                pvc
                     .annotations_mut()
                     .insert(labels::PRIMARY_TERM.into(), term.to_string());
             }
-            Step::MarkClaim { name, mark, .. } => {
-                let claims = self.seen.claims.iter_mut();
-                for claim in claims.filter(|c| c.name_any() == name) {
-                    for (key, value) in Mark::annotations(mark) {
+            Step::AnnotateViolation { name, mark, .. } => {
+                let pvcs = self.observed.pvcs.iter_mut();
+                for pvc in pvcs.filter(|c| c.name_any() == name) {
+                    for (key, value) in ViolationMark::annotations(mark) {
                         match value {
-                            Some(value) => drop(claim.annotations_mut().insert(key.into(), value)),
-                            None => drop(claim.annotations_mut().remove(key)),
+                            Some(value) => drop(pvc.annotations_mut().insert(key.into(), value)),
+                            None => drop(pvc.annotations_mut().remove(key)),
                         }
                     }
                 }
             }
-            Step::KeepVolume { name, .. } => {
-                let mut claims = self.seen.claims.iter_mut();
-                let claim = claims.find(|c| c.name_any() == name).unwrap();
-                claim.annotations_mut().remove(labels::SPARE).unwrap();
+            Step::MakePvcPermanent { name, .. } => {
+                let mut pvcs = self.observed.pvcs.iter_mut();
+                let pvc = pvcs.find(|c| c.name_any() == name).unwrap();
+                pvc.annotations_mut().remove(labels::SPARE).unwrap();
             }
-            Step::MoveClaim { name, zone, .. } => {
-                let claim = self
-                    .seen
-                    .claims
+            Step::SetPvcZone { name, zone, .. } => {
+                let pvc = self
+                    .observed
+                    .pvcs
                     .iter_mut()
                     .find(|c| c.name_any() == name)
                     .unwrap();
-                claim.labels_mut().insert(labels::ZONE.into(), zone);
+                pvc.labels_mut().insert(labels::ZONE.into(), zone);
             }
-            Step::DiscardClaim { name, .. } => {
-                let kept = |c: &PersistentVolumeClaim| c.name_any() != name || bound(c);
-                self.seen.claims.retain(kept);
+            Step::DeleteUnboundPvc { name, .. } => {
+                let should_keep = |c: &PersistentVolumeClaim| c.name_any() != name || is_bound(c);
+                self.observed.pvcs.retain(should_keep);
             }
-            Step::EnlargeVolume { name, size, .. } => {
-                let mut claims = self.seen.claims.iter_mut();
-                set_size(claims.find(|c| c.name_any() == name).unwrap(), &size);
+            Step::ExpandPvc { name, size, .. } => {
+                let mut pvcs = self.observed.pvcs.iter_mut();
+                set_size(pvcs.find(|c| c.name_any() == name).unwrap(), &size);
             }
-            Step::Tell { reason, note, .. } => self.told.push((reason.to_owned(), note)),
-            Step::AnnounceFailover(event) => {
-                self.seen.announced_failover = Some(event.term);
-                self.told.push(("Failover".into(), event.note));
+            Step::EmitEvent { reason, note, .. } => self.events.push((reason.to_owned(), note)),
+            Step::EmitFailoverEvent(event) => {
+                self.observed.reported_failover_term = Some(event.term);
+                self.events.push(("Failover".into(), event.note));
             }
-            Step::RemoveAnnotation { name, value } => self.store(|s| {
+            Step::RemoveAnnotation { name, value } => self.update_store(|s| {
                 if s.annotations().get(name) == Some(&value) {
                     s.annotations_mut().remove(name);
                 }
             }),
-            Step::ForgetInstance { name } => self.store(|s| {
+            Step::RemoveInstanceStatus { name } => self.update_store(|s| {
                 for entry in s
                     .status
                     .iter_mut()
@@ -372,72 +372,72 @@ impl World {
         }
     }
 
-    pub(super) fn create(&mut self, object: Object, value: serde_json::Value) {
+    pub(super) fn create(&mut self, object: ObjectKind, value: serde_json::Value) {
         match object {
-            Object::Pod => {
+            ObjectKind::Pod => {
                 let pod: Pod = serde_json::from_value(value).unwrap();
                 assert!(
-                    self.seen.store.status.as_ref().unwrap().primary.is_some(),
+                    self.observed.store.status.as_ref().unwrap().primary.is_some(),
                     "the primary must be recorded before a pod is created"
                 );
                 assert!(
-                    self.seen
-                        .claims
+                    self.observed
+                        .pvcs
                         .iter()
                         .any(|c| c.name_any() == pod.name_any()),
                     "the PVC must exist before its pod"
                 );
                 assert!(
-                    self.seen
-                        .secrets
+                    self.observed
+                        .secret_uids
                         .contains_key(&names::tls_secret(&pod.name_any())),
                     "the certificate must exist before its pod"
                 );
                 assert!(
-                    self.seen
+                    self.observed
                         .pods
                         .iter()
                         .all(|p| p.name_any() != pod.name_any())
                 );
-                self.seen.pods.push(pod);
+                self.observed.pods.push(pod);
             }
-            Object::Claim => {
-                let claim: PersistentVolumeClaim = serde_json::from_value(value).unwrap();
+            ObjectKind::Claim => {
+                let pvc: PersistentVolumeClaim = serde_json::from_value(value).unwrap();
                 assert!(
-                    claim.owner_references().is_empty(),
+                    pvc.owner_references().is_empty(),
                     "a PVC must have no owner, so that it outlives the store"
                 );
-                self.seen.claims.push(claim);
+                self.observed.pvcs.push(pvc);
             }
-            Object::Secret => unreachable!("Secrets have steps of their own"),
-            Object::Child(kind) => {
+            ObjectKind::Secret => unreachable!("Secrets have steps of their own"),
+            ObjectKind::Child(kind) => {
                 let object: kube::api::DynamicObject = serde_json::from_value(value).unwrap();
-                self.seen.children.insert((kind, object.name_any()), object);
+                self.observed.children.insert((kind, object.name_any()), object);
             }
         }
     }
 
-    pub(super) fn delete(&mut self, object: Object, name: &str, uid: &str) {
+    pub(super) fn delete(&mut self, object: ObjectKind, name: &str, uid: &str) {
         assert!(
-            !uid.is_empty() || matches!(object, Object::Child(_)),
+            !uid.is_empty() || matches!(object, ObjectKind::Child(_)),
             "a delete must have a UID precondition"
         );
         match object {
-            Object::Pod => self.seen.pods.retain(|p| p.name_any() != name),
-            Object::Claim => {
-                self.seen.claims.retain(|c| c.name_any() != name);
-                if self.local {
-                    self.seen.volumes.remove(name);
+            ObjectKind::Pod => self.observed.pods.retain(|p| p.name_any() != name),
+            ObjectKind::Claim => {
+                self.observed.pvcs.retain(|c| c.name_any() != name);
+                if self.local_volumes {
+                    self.observed.volumes.remove(name);
                 }
             }
-            Object::Secret => {
-                self.seen.secrets.remove(name);
+            ObjectKind::Secret => {
+                self.observed.secret_uids.remove(name);
                 if let Some(instance) = name.strip_suffix("-tls") {
-                    self.seen.certificates.remove(instance);
+                    self.observed.certificates.remove(instance);
                 }
             }
-            Object::Child(kind) => {
-                self.seen.children.remove(&(kind, name.to_owned()));
+            ObjectKind::Child(kind) => {
+                self.observed.children.remove(&(kind, name.to_owned()));
             }
         }
     }
@@ -447,74 +447,74 @@ impl World {
     /// A pod starts if a usable node matches its affinity and can reach its volume. With local
     /// volumes, a scheduled pod stays on its node even if the node's labels change.
     pub(super) fn run_pods(&mut self) {
-        let nodes = self.seen.nodes.clone();
-        let volumes = self.seen.volumes.clone();
-        for pod in &mut self.seen.pods {
+        let nodes = self.observed.nodes.clone();
+        let volumes = self.observed.volumes.clone();
+        for pod in &mut self.observed.pods {
             let name = pod.name_any();
-            let wanted = selectors::required_by(pod);
-            let there = pod.spec.as_ref().and_then(|s| s.node_name.clone());
-            if there.is_none() && self.seen.claims.iter().all(|c| c.name_any() != name) {
+            let required = selectors::required_node_affinity(pod);
+            let current_node = pod.spec.as_ref().and_then(|s| s.node_name.clone());
+            if current_node.is_none() && self.observed.pvcs.iter().all(|c| c.name_any() != name) {
                 continue;
             }
             let affinity = volumes.get(&name).and_then(|v| v.affinity.as_ref());
-            let reaches = |n: &NodeFacts| {
+            let reaches_volume = |n: &NodeFacts| {
                 affinity.is_none_or(|a| !reaching(a, std::slice::from_ref(n)).unwrap().is_empty())
             };
             let Some(node) = nodes
                 .iter()
-                .find(|n| self.local && Some(&n.name) == there.as_ref())
+                .find(|n| self.local_volumes && Some(&n.name) == current_node.as_ref())
                 .or_else(|| {
                     nodes.iter().find(|n| {
-                        let fits = reaching(&wanted, std::slice::from_ref(*n)).unwrap();
-                        n.usable && !fits.is_empty() && reaches(n)
+                        let matching = reaching(&required, std::slice::from_ref(*n)).unwrap();
+                        n.usable && !matching.is_empty() && reaches_volume(n)
                     })
                 })
             else {
                 continue;
             };
-            if self.local {
-                self.seen
+            if self.local_volumes {
+                self.observed
                     .volumes
                     .entry(name)
-                    .or_insert_with(|| on_node(&node.name));
+                    .or_insert_with(|| volume_on_node(&node.name));
             }
             pod.spec.as_mut().unwrap().node_name = Some(node.name.clone());
             pod.status = Some(PodStatus {
                 phase: Some("Running".into()),
-                conditions: Some(vec![ready()]),
+                conditions: Some(vec![ready_condition()]),
                 ..PodStatus::default()
             });
-            for claim in self
-                .seen
-                .claims
+            for pvc in self
+                .observed
+                .pvcs
                 .iter_mut()
                 .filter(|c| c.name_any() == pod.metadata.name.clone().unwrap_or_default())
             {
-                claim.spec.as_mut().unwrap().volume_name = Some("pv".into());
+                pvc.spec.as_mut().unwrap().volume_name = Some("pv".into());
             }
         }
-        self.agree();
+        self.elect_and_report();
     }
 
     /// Simulates the election among the ready instances and their status reports.
-    fn agree(&mut self) {
-        let up: Vec<String> = self
-            .seen
+    fn elect_and_report(&mut self) {
+        let ready_pods: Vec<String> = self
+            .observed
             .pods
             .iter()
-            .filter(|p| pod_ready(Some(p)))
+            .filter(|p| is_pod_ready(Some(p)))
             .map(ResourceExt::name_any)
             .collect();
-        let Some(Leader { name, term }) = primary::of(&self.seen.store) else {
+        let Some(Leader { name, term }) = primary::current(&self.observed.store) else {
             return;
         };
         let (old, term) = (name.to_owned(), term.max(2));
-        let led_from_elsewhere = elsewhere::is_elsewhere(&self.seen.store, &old);
-        let certificates = self.seen.certificates.clone();
-        let unread = self.unread.clone();
-        self.store(|s| {
+        let has_remote_primary = elsewhere::is_remote(&self.observed.store, &old);
+        let certificates = self.observed.certificates.clone();
+        let stale_tls = self.stale_tls.clone();
+        self.update_store(|s| {
             let status = s.status.get_or_insert_default();
-            for name in &up {
+            for name in &ready_pods {
                 if status.instances.iter().all(|i| i.name != *name) {
                     status.instances.push(InstanceStatus {
                         name: name.clone(),
@@ -528,31 +528,31 @@ impl World {
                 .filter(|i| i.leaving != Some(true))
                 .map(|i| i.name.clone())
                 .collect();
-            if led_from_elsewhere {
-                for entry in status.instances.iter_mut().filter(|i| up.contains(&i.name)) {
-                    let leads = status
+            if has_remote_primary {
+                for entry in status.instances.iter_mut().filter(|i| ready_pods.contains(&i.name)) {
+                    let primary_ready = status
                         .elsewhere
                         .iter()
                         .any(|e| e.name == old && e.ready == Some(true));
                     entry.role = Some(InstanceRole::Standby);
-                    entry.ready = Some(leads);
-                    entry.system_identifier = leads.then(|| "7".into());
+                    entry.ready = Some(primary_ready);
+                    entry.system_identifier = primary_ready.then(|| "7".into());
                 }
                 return;
             }
-            let stays = up.contains(&old) && voters.contains(&old);
+            let keeps_role = ready_pods.contains(&old) && voters.contains(&old);
             let next = status.instances.iter().find(|i| {
                 i.may_be_primary == Some(true)
                     && i.system_identifier.is_some()
-                    && up.contains(&i.name)
+                    && ready_pods.contains(&i.name)
                     && voters.contains(&i.name)
             });
             let (primary, term) = match next {
-                Some(next) if !stays => (next.name.clone(), term + 1),
-                _ if up.contains(&old) => (old, term),
+                Some(next) if !keeps_role => (next.name.clone(), term + 1),
+                _ if ready_pods.contains(&old) => (old, term),
                 _ => return,
             };
-            for entry in status.instances.iter_mut().filter(|i| up.contains(&i.name)) {
+            for entry in status.instances.iter_mut().filter(|i| ready_pods.contains(&i.name)) {
                 let is_primary = entry.name == primary;
                 entry.role = Some(if is_primary {
                     InstanceRole::Primary
@@ -560,11 +560,11 @@ impl World {
                     InstanceRole::Standby
                 });
                 entry.ready = Some(true);
-                if let Some(facts) = certificates.get(&entry.name)
-                    && !unread.contains(&entry.name)
+                if let Some(certificate) = certificates.get(&entry.name)
+                    && !stale_tls.contains(&entry.name)
                 {
-                    entry.trusts = facts.bundle.split('+').map(str::to_owned).collect();
-                    entry.signed_by.clone_from(&facts.signer);
+                    entry.trusts = certificate.bundle_fingerprint.split('+').map(str::to_owned).collect();
+                    entry.signed_by.clone_from(&certificate.signer);
                 }
                 entry.term = Some(term);
                 entry.durable = is_primary.then_some(true);
@@ -582,7 +582,7 @@ impl World {
 
     /// Makes every instance report this PostgreSQL version.
     pub(super) fn report_version(&mut self, version: &str) {
-        self.store(|s| {
+        self.update_store(|s| {
             for entry in s.status.iter_mut().flat_map(|s| &mut s.instances) {
                 entry.postgres_version = Some(version.to_owned());
             }
@@ -591,7 +591,7 @@ impl World {
 
     /// Returns the PostgreSQL image of each pod, ordered by pod name.
     pub(super) fn images(&self) -> Vec<String> {
-        let mut pods: Vec<&Pod> = self.seen.pods.iter().collect();
+        let mut pods: Vec<&Pod> = self.observed.pods.iter().collect();
         pods.sort_by_key(|p| p.name_any());
         let image = |p: &&Pod| p.spec.as_ref().unwrap().containers[0].image.clone();
         pods.iter().filter_map(image).collect()
@@ -599,15 +599,15 @@ impl World {
 
     /// Reconciles until the plan is empty, and returns the number of reconciliations.
     pub(super) fn settle(&mut self) -> usize {
-        for pass in 1..50 {
+        for round in 1..50 {
             let plan = self.plan();
             for step in &plan.steps {
                 self.execute(step);
             }
-            self.say(&plan);
+            self.write_status(&plan);
             self.run_pods();
             if plan.steps.is_empty() && self.plan().steps.is_empty() {
-                return pass;
+                return round;
             }
         }
         panic!(
@@ -621,28 +621,28 @@ impl World {
     }
 
     /// Writes the plan's status as the operator does, preserving the fields that the instances own.
-    pub(super) fn say(&mut self, plan: &Plan) {
-        let new = report::status(&self.seen.store, &plan.draft, self.now);
-        self.store(|s| {
+    pub(super) fn write_status(&mut self, plan: &Plan) {
+        let new = report::build_status(&self.observed.store, &plan.draft, self.now);
+        self.update_store(|s| {
             let old = s.status.get_or_insert_default();
             let mut merged = new;
-            for mine in &mut merged.instances {
-                if let Some(said) = old.instances.iter().find(|i| i.name == mine.name) {
-                    *mine = InstanceStatus {
-                        region: mine.region.clone(),
-                        zone: mine.zone.clone(),
-                        node: mine.node.clone(),
-                        may_be_primary: mine.may_be_primary,
-                        leaving: mine.leaving,
-                        ..said.clone()
+            for entry in &mut merged.instances {
+                if let Some(reported) = old.instances.iter().find(|i| i.name == entry.name) {
+                    *entry = InstanceStatus {
+                        region: entry.region.clone(),
+                        zone: entry.zone.clone(),
+                        node: entry.node.clone(),
+                        may_be_primary: entry.may_be_primary,
+                        leaving: entry.leaving,
+                        ..reported.clone()
                     };
                 }
             }
-            let stated = |i: &&InstanceStatus| {
+            let is_reported_only = |i: &&InstanceStatus| {
                 i.role.is_some() && merged.instances.iter().all(|m| m.name != i.name)
             };
             let others: Vec<InstanceStatus> =
-                old.instances.iter().filter(stated).cloned().collect();
+                old.instances.iter().filter(is_reported_only).cloned().collect();
             merged
                 .instances
                 .extend(others.into_iter().map(|o| InstanceStatus {
@@ -662,7 +662,7 @@ impl World {
 
     /// Returns the status, reason and message of a condition.
     pub(super) fn condition(&self, kind: &str) -> (String, String, String) {
-        let status = self.seen.store.status.clone().unwrap();
+        let status = self.observed.store.status.clone().unwrap();
         let c = status
             .conditions
             .into_iter()
@@ -672,14 +672,14 @@ impl World {
     }
 
     /// Returns a sorted list of all objects, without UIDs and timestamps, for comparing states.
-    pub(super) fn digest(&self) -> Vec<String> {
-        let mut all: Vec<String> = self
-            .seen
+    pub(super) fn snapshot(&self) -> Vec<String> {
+        let mut lines: Vec<String> = self
+            .observed
             .pods
             .iter()
             .map(|p| format!("pod {}", p.name_any()))
             .collect();
-        all.extend(self.seen.claims.iter().map(|c| {
+        lines.extend(self.observed.pvcs.iter().map(|c| {
             format!(
                 "claim {} {:?} {:?}",
                 c.name_any(),
@@ -687,34 +687,34 @@ impl World {
                 c.annotations()
             )
         }));
-        all.extend(self.seen.children.keys().map(|k| format!("{k:?}")));
-        all.extend(self.seen.secrets.keys().map(|s| format!("secret {s}")));
-        all.sort();
-        all
+        lines.extend(self.observed.children.keys().map(|k| format!("{k:?}")));
+        lines.extend(self.observed.secret_uids.keys().map(|s| format!("secret {s}")));
+        lines.sort();
+        lines
     }
 }
 
 /// Sets the storage request of a PVC.
-pub(super) fn set_size(claim: &mut PersistentVolumeClaim, size: &str) {
-    let spec = claim.spec.as_mut().unwrap();
+pub(super) fn set_size(pvc: &mut PersistentVolumeClaim, size: &str) {
+    let spec = pvc.spec.as_mut().unwrap();
     let requests = [("storage".to_owned(), Quantity(size.to_owned()))].into();
     spec.resources.get_or_insert_default().requests = Some(requests);
 }
 
 /// Returns a volume that only this node can reach.
-pub(super) fn on_node(node: &str) -> VolumeReach {
+pub(super) fn volume_on_node(node: &str) -> VolumeInfo {
     let requirement = Requirement {
         key: String::new(),
         operator: "In".into(),
         values: vec![node.to_owned()],
     };
-    VolumeReach {
+    VolumeInfo {
         affinity: Some(vec![vec![requirement]]),
-        ..VolumeReach::default()
+        ..VolumeInfo::default()
     }
 }
 
-pub(super) fn ready() -> PodCondition {
+pub(super) fn ready_condition() -> PodCondition {
     PodCondition {
         type_: "Ready".into(),
         status: "True".into(),
@@ -722,17 +722,17 @@ pub(super) fn ready() -> PodCondition {
     }
 }
 
-pub(super) fn facts(authorities: &Authorities, names: &[String]) -> CertificateFacts {
-    CertificateFacts {
+pub(super) fn certificate_info(cas: &CaSet, names: &[String]) -> CertificateInfo {
+    CertificateInfo {
         not_before: NOW,
         not_after: NOW + SignedDuration::from_hours(24 * 90),
-        bundle: authorities.bundle.clone(),
-        signer: Some(authorities.active.id.clone()),
-        names: names.to_vec(),
+        bundle_fingerprint: cas.bundle_fingerprint.clone(),
+        signer: Some(cas.active.id.clone()),
+        dns_names: names.to_vec(),
     }
 }
 
 /// Returns a world with a new store that has two instances in us-west and one in us-east.
-pub(super) fn sample() -> World {
+pub(super) fn sample_world() -> World {
     World::new(&[("us-west", 2), ("us-east", 1)])
 }

@@ -6,100 +6,100 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use kube::ResourceExt;
 
-use super::Obstacles;
-use crate::common::certificates::{Use, service_names};
+use super::PlanFindings;
+use crate::common::certificates::{CertificateUsage, service_dns_names};
 use crate::store::rotation;
 use crate::workflow::desk;
-use crate::workflow::observe::{Observed, named_stores};
-use crate::workflow::step::{Step, WantedCertificate};
+use crate::workflow::observe::{ObservedState, referenced_stores};
+use crate::workflow::step::{Step, DesiredCertificate};
 use domicile_api::names::rights::{self as names, Role};
 
-pub(super) fn certificates(observed: &Observed) -> Vec<WantedCertificate> {
+pub(super) fn desired_certificates(observed: &ObservedState) -> Vec<DesiredCertificate> {
     let workflow = &observed.workflow;
     let name = workflow.name_any();
     let ledger = &workflow.spec.ledger_ref.name;
-    let client = |secret: String, store: &str, role: Role| WantedCertificate {
+    let client = |secret: String, store: &str, role: Role| DesiredCertificate {
         secret,
         store: store.to_owned(),
         common_name: names::role(&name, role),
-        names: Vec::new(),
-        purpose: Use::Client,
+        dns_names: Vec::new(),
+        purpose: CertificateUsage::Client,
     };
     let service = names::gateway_service(&name);
     let namespace = workflow.namespace().unwrap_or_default();
-    let mut all = vec![
+    let mut desired = vec![
         client(names::gateway_tls(&name), ledger, Role::Gateway),
-        WantedCertificate {
+        DesiredCertificate {
             secret: names::serving(&name),
             store: ledger.clone(),
             common_name: service.clone(),
-            names: service_names(&[service], &namespace),
-            purpose: Use::Server,
+            dns_names: service_dns_names(&[service], &namespace),
+            purpose: CertificateUsage::Server,
         },
     ];
     if let Some(desk) = &workflow.spec.desk {
-        all.push(client(names::desk_tls(&name), ledger, Role::Desk));
+        desired.push(client(names::desk_tls(&name), ledger, Role::Desk));
         let service = names::desk_service(&name);
-        let mut known_as = service_names(std::slice::from_ref(&service), &namespace);
-        known_as.extend(desk::host(desk).map(str::to_owned));
-        known_as.sort();
-        all.push(WantedCertificate {
+        let mut dns_names = service_dns_names(std::slice::from_ref(&service), &namespace);
+        dns_names.extend(desk::external_host(desk).map(str::to_owned));
+        dns_names.sort();
+        desired.push(DesiredCertificate {
             secret: names::desk_serving(&name),
             store: ledger.clone(),
             common_name: service,
-            names: known_as,
-            purpose: Use::Server,
+            dns_names,
+            purpose: CertificateUsage::Server,
         });
     }
-    let stores = named_stores(workflow);
-    all.extend(
+    let stores = referenced_stores(workflow);
+    desired.extend(
         stores
             .into_iter()
             .map(|store| client(names::worker_tls(&name, store), store, Role::Worker)),
     );
-    all
+    desired
 }
 
 /// Renews outdated certificates and, if `may_create` is set, issues missing ones. Returns whether
 /// every certificate exists or is planned.
-pub(super) fn certify(
-    observed: &Observed,
-    grows: bool,
+pub(super) fn ensure_certificates(
+    observed: &ObservedState,
+    may_create: bool,
     now: Timestamp,
-    obstacles: &mut Obstacles,
+    findings: &mut PlanFindings,
     steps: &mut Vec<Step>,
 ) -> bool {
-    let mut whole = true;
-    let mut waited = BTreeSet::new();
-    for wanted in certificates(observed) {
-        let facts = observed.certificates.get(&wanted.secret);
-        let signers = observed.authorities.get(&wanted.store);
-        let store = observed.stores.get(&wanted.store);
-        let (Some(signers), Some(store)) = (signers, store) else {
+    let mut complete = true;
+    let mut awaited_stores = BTreeSet::new();
+    for desired in desired_certificates(observed) {
+        let facts = observed.certificates.get(&desired.secret);
+        let ca = observed.store_cas.get(&desired.store);
+        let store = observed.stores.get(&desired.store);
+        let (Some(ca), Some(store)) = (ca, store) else {
             if facts.is_none() {
-                whole = false;
-                if waited.insert(wanted.store.clone()) {
-                    obstacles.waits.push(format!(
+                complete = false;
+                if awaited_stores.insert(desired.store.clone()) {
+                    findings.waiting_for.push(format!(
                         "waiting for the CA of store {} to be created",
-                        wanted.store
+                        desired.store
                     ));
                 }
             }
             continue;
         };
-        let active = &signers.known.active.id;
-        let trusted = rotation::trusted_by_all(store, active);
+        let active = &ca.info.active.id;
+        let trusted = rotation::is_trusted_by_all(store, active);
         match facts {
-            None if grows => steps.push(Step::IssueCertificate(wanted)),
-            None => whole = false,
-            Some(facts) if facts.outdated(now, active, trusted, &wanted.names) => {
-                steps.push(Step::IssueCertificate(wanted));
+            None if may_create => steps.push(Step::IssueCertificate(desired)),
+            None => complete = false,
+            Some(facts) if facts.needs_renewal(now, active, trusted, &desired.dns_names) => {
+                steps.push(Step::IssueCertificate(desired));
             }
-            Some(facts) if facts.bundle != signers.known.bundle => {
-                steps.push(Step::Entrust(wanted));
+            Some(facts) if facts.bundle_fingerprint != ca.info.bundle_fingerprint => {
+                steps.push(Step::UpdateCaBundle(desired));
             }
             Some(_) => {}
         }
     }
-    whole
+    complete
 }

@@ -4,21 +4,21 @@
 
 use kube::ResourceExt;
 
-use super::access::{granted, unbind};
-use crate::workflow::observe::Observed;
-use crate::workflow::step::{Asker, Step};
-use crate::workflow::tally::TallyReading;
+use super::access::{stores_with_access, delete_binding};
+use crate::workflow::observe::ObservedState;
+use crate::workflow::step::{Frontend, Step};
+use crate::workflow::tally::LedgerState;
 use domicile_api::labels;
 
 /// Returns whether requests were open according to the latest available information. Some requests
 /// need a manual decision, which is submitted through the gateway.
-pub(super) fn has_open_requests(observed: &Observed) -> bool {
-    match observed.reading.tally() {
-        Some(tally) => tally.open > 0,
+pub(super) fn has_open_requests(observed: &ObservedState) -> bool {
+    match observed.ledger.summary() {
+        Some(summary) => summary.open > 0,
         None => {
             let status = observed.workflow.status.as_ref();
-            let said = status.and_then(|s| s.backlog.as_ref());
-            said.is_some_and(|backlog| backlog.open > 0)
+            let reported = status.and_then(|s| s.backlog.as_ref());
+            reported.is_some_and(|backlog| backlog.open > 0)
         }
     }
 }
@@ -26,34 +26,34 @@ pub(super) fn has_open_requests(observed: &Observed) -> bool {
 /// Returns whether a workflow that is being deleted can be released: no request is open, or an
 /// administrator has abandoned the open ones. A shadow workflow is always released, because its
 /// requests are synthetic.
-pub(super) fn may_go(observed: &Observed) -> bool {
+pub(super) fn can_finalize(observed: &ObservedState) -> bool {
     let workflow = &observed.workflow;
     let abandoned = workflow.annotations().get(labels::ABANDON_REQUESTS);
     if abandoned.is_some_and(|v| v == "true") || workflow.is_twin() {
         return true;
     }
-    let ours = |f: &String| f == labels::RIGHTS_FINALIZER;
-    if !workflow.finalizers().iter().any(ours) {
+    let is_own_finalizer = |f: &String| f == labels::RIGHTS_FINALIZER;
+    if !workflow.finalizers().iter().any(is_own_finalizer) {
         return true;
     }
     let ledger = observed.stores.get(&workflow.spec.ledger_ref.name);
     // Without a ledger there is nothing to wait for, and no request can be submitted before the
     // keys exist. Lost keys, however, can leave open requests behind.
-    let open = observed.reading.tally().is_some_and(|t| t.open > 0);
+    let open = observed.ledger.summary().is_some_and(|t| t.open > 0);
     if ledger.is_none() || (observed.keys.is_none() && !open) {
         return true;
     }
-    let filers = observed.filers() > 0;
-    match &observed.reading {
+    let has_frontends = observed.frontend_pod_count() > 0;
+    match &observed.ledger {
         // `observe` has read the ledger after the last gateway or desk pod terminated.
-        TallyReading::Known(tally) => tally.open == 0 && (!filers || observed.namespace_ending),
+        LedgerState::Known(summary) => summary.open == 0 && (!has_frontends || observed.namespace_terminating),
         // The ledger's pods are deleted with the namespace, so rely on the last successful read.
-        TallyReading::Failed {
-            last: Some(tally), ..
-        } => observed.namespace_ending && tally.open == 0,
-        TallyReading::Failed { last: None, .. } | TallyReading::Never => {
-            let said = workflow.status.as_ref().and_then(|s| s.backlog.as_ref());
-            observed.namespace_ending && said.is_some_and(|b| b.open == 0)
+        LedgerState::Failed {
+            last: Some(summary), ..
+        } => observed.namespace_terminating && summary.open == 0,
+        LedgerState::Failed { last: None, .. } | LedgerState::Unread => {
+            let reported = workflow.status.as_ref().and_then(|s| s.backlog.as_ref());
+            observed.namespace_terminating && reported.is_some_and(|b| b.open == 0)
         }
     }
 }
@@ -62,17 +62,17 @@ pub(super) fn may_go(observed: &Observed) -> bool {
 ///
 /// Garbage collection deletes all other objects except the keys Secret, which the ledger still
 /// needs.
-pub(super) fn steps_of_deletion(observed: &Observed) -> Vec<Step> {
+pub(super) fn finalization_steps(observed: &ObservedState) -> Vec<Step> {
     let workflow = &observed.workflow;
-    let ours = |f: &String| f == labels::RIGHTS_FINALIZER;
-    if !workflow.finalizers().iter().any(ours) {
+    let is_own_finalizer = |f: &String| f == labels::RIGHTS_FINALIZER;
+    if !workflow.finalizers().iter().any(is_own_finalizer) {
         return Vec::new();
     }
-    let mut steps: Vec<Step> = granted(observed)
+    let mut steps: Vec<Step> = stores_with_access(observed)
         .map(|(store, uid)| Step::WithdrawAccess { store, uid })
         .collect();
-    steps.extend(unbind(Asker::Gateway, observed.binding.as_ref()));
-    steps.extend(unbind(Asker::Desk, observed.desk_binding.as_ref()));
+    steps.extend(delete_binding(Frontend::Gateway, observed.gateway_binding.as_ref()));
+    steps.extend(delete_binding(Frontend::Desk, observed.desk_binding.as_ref()));
     steps.push(Step::RemoveFinalizer);
     steps
 }

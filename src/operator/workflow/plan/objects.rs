@@ -7,140 +7,140 @@ use kube::ResourceExt;
 use kube::api::DynamicObject;
 use serde_json::json;
 
-use super::certificates::certificates;
+use super::certificates::desired_certificates;
 use crate::common::object_parts;
 use crate::common::settings::Settings;
 use crate::workflow::build::{self, CONFIG_KEY, DESK, GATEWAY, WORKER};
 use crate::workflow::child_kinds::ChildKind;
-use crate::workflow::observe::Observed;
+use crate::workflow::observe::ObservedState;
 use crate::workflow::pods;
-use crate::workflow::step::{Object, Step};
-use crate::workflow::validate::Lawful;
+use crate::workflow::step::{ObjectKind, Step};
+use crate::workflow::validate::ValidatedSpec;
 use domicile_api::labels;
 use domicile_api::names::rights as names;
 
 /// Options for reconciling the child objects.
 #[derive(Clone, Copy)]
-pub(super) struct Extent<'a> {
+pub(super) struct ChildOptions<'a> {
     /// Whether missing objects are created.
-    pub(super) grows: bool,
+    pub(super) may_create: bool,
     /// Whether gateways and desks are scaled to zero.
-    pub(super) closed: bool,
+    pub(super) frontends_stopped: bool,
     /// Whether gateways and desks reject new requests. They still accept the calls that complete
     /// open ones.
-    pub(super) ending: bool,
+    pub(super) draining: bool,
     /// The pods that keep running although their location is forbidden or unverified.
-    pub(super) spared: &'a BTreeSet<String>,
+    pub(super) spared_pods: &'a BTreeSet<String>,
 }
 
 /// Appends the steps that bring the child objects to their desired state.
-pub(super) fn furnish(
-    observed: &Observed,
-    lawful: &Lawful<'_>,
+pub(super) fn ensure_children(
+    observed: &ObservedState,
+    validated: &ValidatedSpec<'_>,
     settings: &Settings,
-    extent: Extent<'_>,
+    options: ChildOptions<'_>,
     steps: &mut Vec<Step>,
 ) {
-    let Extent {
-        grows,
-        closed,
-        ending,
-        spared,
-    } = extent;
+    let ChildOptions {
+        may_create,
+        frontends_stopped,
+        draining,
+        spared_pods,
+    } = options;
     let workflow = &observed.workflow;
     let name = workflow.name_any();
-    let signers = observed.authorities.get(&workflow.spec.ledger_ref.name);
-    let there = |kind: ChildKind, name: String| observed.children.get(&(kind, name));
-    let ca = signers.map(|s| s.bundle.clone()).or_else(|| {
-        let found = there(ChildKind::ConfigMap, names::gateway_ca(&name))?;
-        Some(found.data["data"]["ca.crt"].as_str()?.to_owned())
+    let store_ca = observed.store_cas.get(&workflow.spec.ledger_ref.name);
+    let get_child = |kind: ChildKind, name: String| observed.children.get(&(kind, name));
+    let ca = store_ca.map(|s| s.bundle.clone()).or_else(|| {
+        let existing = get_child(ChildKind::ConfigMap, names::gateway_ca(&name))?;
+        Some(existing.data["data"]["ca.crt"].as_str()?.to_owned())
     });
-    let Some(authorities) = ca else {
+    let Some(ca_bundle) = ca else {
         return;
     };
     // Keep the existing configuration while the spec cannot be resolved.
-    let config = match &lawful.config {
+    let config = match &validated.config {
         Some(config) => config.to_json().ok(),
-        None => there(ChildKind::ConfigMap, names::config(&name))
-            .and_then(|found| found.data["data"][CONFIG_KEY].as_str().map(str::to_owned)),
+        None => get_child(ChildKind::ConfigMap, names::config(&name))
+            .and_then(|existing| existing.data["data"][CONFIG_KEY].as_str().map(str::to_owned)),
     };
     let ledger = observed.stores.get(&workflow.spec.ledger_ref.name);
-    let own = &workflow.spec.image_pull_secrets;
+    let own_pull_secrets = &workflow.spec.image_pull_secrets;
     let input = build::BuildInput {
         workflow,
-        lawful,
+        validated,
         regions: &observed.regions,
         settings,
         config,
-        authorities: &authorities,
+        ca_bundle: &ca_bundle,
         pull_secrets: settings.pull_secrets(match ledger {
             // The store runs the same image.
-            Some(store) if own.is_empty() => &store.spec.postgres.image_pull_secrets,
-            _ => own,
+            Some(store) if own_pull_secrets.is_empty() => &store.spec.postgres.image_pull_secrets,
+            _ => own_pull_secrets,
         }),
-        closed,
-        ending,
+        frontends_stopped,
+        draining,
     };
-    let wanted = build::children(&input);
-    for (kind, wanted) in &wanted {
-        match observed.children.get(&(*kind, wanted.name_any())) {
-            None if grows => steps.push(create(
-                pods::first_replicas(workflow, wanted),
+    let desired = build::children(&input);
+    for (kind, desired) in &desired {
+        match observed.children.get(&(*kind, desired.name_any())) {
+            None if may_create => steps.push(create_step(
+                pods::initial_replicas(workflow, desired),
                 *kind,
-                wanted,
+                desired,
             )),
             None => {}
-            Some(found) if found.metadata.deletion_timestamp.is_some() => {}
-            Some(found) if object_parts::differs(wanted, found) || sleeps(wanted, found) => {
-                let mut wanted = wanted.clone();
-                if sleeps(&wanted, found) {
-                    wanted.data["spec"]["replicas"] = json!(workflow.spec.gateway.replicas.min);
+            Some(existing) if existing.metadata.deletion_timestamp.is_some() => {}
+            Some(existing) if object_parts::needs_update(desired, existing) || is_stuck_at_zero(desired, existing) => {
+                let mut desired = desired.clone();
+                if is_stuck_at_zero(&desired, existing) {
+                    desired.data["spec"]["replicas"] = json!(workflow.spec.gateway.replicas.min);
                 }
-                wanted.metadata.uid.clone_from(&found.metadata.uid);
-                steps.push(Step::Update(*kind, Box::new(wanted)));
+                desired.metadata.uid.clone_from(&existing.metadata.uid);
+                steps.push(Step::Update(*kind, Box::new(desired)));
             }
             Some(_) => {}
         }
     }
     if input.config.is_some() {
-        remove(observed, lawful, &wanted, spared, steps);
+        delete_obsolete(observed, validated, &desired, spared_pods, steps);
     }
 }
 
 /// Returns whether an autoscaled gateway Deployment has zero replicas. The HPA treats zero as a
 /// manual override and would never scale it up again.
-fn sleeps(wanted: &DynamicObject, found: &DynamicObject) -> bool {
-    let component = wanted.labels().get(labels::COMPONENT);
+fn is_stuck_at_zero(desired: &DynamicObject, existing: &DynamicObject) -> bool {
+    let component = desired.labels().get(labels::COMPONENT);
     component.is_some_and(|c| c == GATEWAY)
-        && wanted.data["spec"]["template"].is_object()
-        && wanted.data["spec"]["replicas"].is_null()
-        && found.data["spec"]["replicas"] == 0
+        && desired.data["spec"]["template"].is_object()
+        && desired.data["spec"]["replicas"].is_null()
+        && existing.data["spec"]["replicas"] == 0
 }
 
-fn create(replicas: i32, kind: ChildKind, wanted: &DynamicObject) -> Step {
-    let mut value = object_parts::complete(&kind.resource(), wanted);
+fn create_step(replicas: i32, kind: ChildKind, desired: &DynamicObject) -> Step {
+    let mut value = object_parts::with_type_meta(&kind.resource(), desired);
     if kind == ChildKind::Deployment {
-        value = pods::with_replicas(value, replicas);
+        value = pods::with_default_replicas(value, replicas);
     }
     Step::Create(kind, Box::new(value))
 }
 
 /// Deletes objects that are no longer desired: a region's worker pool, the HPA, the desk, and
 /// certificates for stores that are no longer targets.
-fn remove(
-    observed: &Observed,
-    lawful: &Lawful<'_>,
-    wanted: &[(ChildKind, DynamicObject)],
-    spared: &BTreeSet<String>,
+fn delete_obsolete(
+    observed: &ObservedState,
+    validated: &ValidatedSpec<'_>,
+    desired: &[(ChildKind, DynamicObject)],
+    spared_pods: &BTreeSet<String>,
     steps: &mut Vec<Step>,
 ) {
-    let wanted: BTreeSet<(ChildKind, String)> = wanted
+    let desired: BTreeSet<(ChildKind, String)> = desired
         .iter()
         .map(|(kind, object)| (*kind, object.name_any()))
         .collect();
-    let living = owners(observed, spared);
-    let tolerated = |name: &String| !lawful.problems.is_empty() && living.contains(name);
-    for ((kind, name), found) in &observed.children {
+    let spared_deployments = owning_deployments(observed, spared_pods);
+    let is_tolerated = |name: &String| !validated.problems.is_empty() && spared_deployments.contains(name);
+    for ((kind, name), existing) in &observed.children {
         let removable = matches!(
             kind,
             ChildKind::Deployment
@@ -150,27 +150,27 @@ fn remove(
                 | ChildKind::Service
                 | ChildKind::NetworkPolicy
         );
-        let ours = found
+        let is_managed = existing
             .labels()
             .get(labels::MANAGED_BY)
             .is_some_and(|v| v == labels::MANAGED_BY_VALUE);
         if removable
-            && ours
-            && found.metadata.deletion_timestamp.is_none()
-            && !wanted.contains(&(*kind, name.clone()))
-            && !tolerated(name)
+            && is_managed
+            && existing.metadata.deletion_timestamp.is_none()
+            && !desired.contains(&(*kind, name.clone()))
+            && !is_tolerated(name)
         {
             steps.push(Step::Delete {
-                object: Object::Child(*kind),
+                object: ObjectKind::Child(*kind),
                 name: name.clone(),
-                uid: found.metadata.uid.clone().unwrap_or_default(),
+                uid: existing.metadata.uid.clone().unwrap_or_default(),
             });
         }
     }
-    if !lawful.problems.is_empty() {
+    if !validated.problems.is_empty() {
         return;
     }
-    let needed: BTreeSet<String> = certificates(observed)
+    let needed: BTreeSet<String> = desired_certificates(observed)
         .into_iter()
         .map(|c| c.secret)
         .collect();
@@ -187,7 +187,7 @@ fn remove(
         .collect();
     for (name, uid) in unneeded {
         steps.push(Step::Delete {
-            object: Object::Secret,
+            object: ObjectKind::Secret,
             name: name.clone(),
             uid: uid.clone(),
         });
@@ -196,13 +196,13 @@ fn remove(
 
 /// Returns the Deployments that own `spared_pods` and are still in the workflow's spec. They keep
 /// running while a deleted Region or a changed policy leaves them no permitted location.
-fn owners(observed: &Observed, spared: &BTreeSet<String>) -> BTreeSet<String> {
+fn owning_deployments(observed: &ObservedState, spared_pods: &BTreeSet<String>) -> BTreeSet<String> {
     let workflow = observed.workflow.name_any();
     let pools = &observed.workflow.spec.workers.pools;
     let pods = observed
         .pods
         .iter()
-        .filter(|p| spared.contains(&p.name_any()));
+        .filter(|p| spared_pods.contains(&p.name_any()));
     let owner = |pod: &Pod| {
         let label = |key: &str| pod.labels().get(key).map(String::as_str);
         let region = label(labels::REGION);

@@ -4,28 +4,28 @@
 use jiff::Timestamp;
 use kube::ResourceExt;
 
-use super::Obstacles;
-use crate::common::owned_objects::lingers;
+use super::PlanFindings;
+use crate::common::owned_objects::needs_fencing;
 use crate::common::selectors;
 use crate::common::settings::Settings;
 use crate::workflow::build::{DESK, GATEWAY, WORKER};
-use crate::workflow::observe::Observed;
+use crate::workflow::observe::ObservedState;
 use crate::workflow::step::Step;
-use crate::workflow::validate::Lawful;
+use crate::workflow::validate::ValidatedSpec;
 use domicile_api::conditions::{self, reasons};
 use domicile_api::labels;
 use domicile_api::residency_policy::Data;
 use domicile_rules::residency::violations::{Finder, Standing};
 
 /// Returns whether the grace period for correcting a mistaken policy or Region change has expired.
-pub(super) fn grace_is_over(observed: &Observed, settings: &Settings, now: Timestamp) -> bool {
+pub(super) fn is_grace_expired(observed: &ObservedState, settings: &Settings, now: Timestamp) -> bool {
     let conditions = observed.workflow.status.iter().flat_map(|s| &s.conditions);
     // This uses `Respected`, because `Resident` may already have been false for another reason.
-    let mut outside =
+    let mut violated =
         conditions.filter(|c| c.type_ == conditions::RESPECTED && c.status == "False");
-    outside
+    violated
         .next()
-        .is_some_and(|c| now.duration_since(c.last_transition_time.0) >= settings.forbearance.grace)
+        .is_some_and(|c| now.duration_since(c.last_transition_time.0) >= settings.enforcement_limits.grace)
 }
 
 /// Fences pods that violate the residency policy. A pod that is forbidden only by a policy or
@@ -33,15 +33,15 @@ pub(super) fn grace_is_over(observed: &Observed, settings: &Settings, now: Times
 ///
 /// The Deployment cannot recreate a pod in the same location, because its node affinity is
 /// required.
-pub(super) fn stop_outside(
-    observed: &Observed,
-    lawful: &Lawful<'_>,
-    over: bool,
-    obstacles: &mut Obstacles,
+pub(super) fn fence_violating_pods(
+    observed: &ObservedState,
+    validated: &ValidatedSpec<'_>,
+    grace_expired: bool,
+    findings: &mut PlanFindings,
     steps: &mut Vec<Step>,
 ) {
     let finder = Finder {
-        permissions: &lawful.permissions,
+        permissions: &validated.permissions,
         regions: observed.regions.iter().map(AsRef::as_ref).collect(),
         nodes: &observed.nodes,
     };
@@ -58,27 +58,27 @@ pub(super) fn stop_outside(
         let Some(node) = node.filter(|n| !n.is_empty()) else {
             continue;
         };
-        let stayed = || finder.has_stayed(node, &selectors::required_by(pod));
+        let node_unchanged = || finder.has_stayed(node, &selectors::required_node_affinity(pod));
         match finder.on(node, data) {
             Standing::Within => {}
-            Standing::Outside(words) if !over && stayed() => {
-                obstacles
+            Standing::Outside(location) if !grace_expired && node_unchanged() => {
+                findings
                     .tolerated
-                    .push(format!("pod {name} is on {words}"));
-                obstacles.spared.insert(name);
+                    .push(format!("pod {name} is on {location}"));
+                findings.spared_pods.insert(name);
             }
-            Standing::Unknown(words) => {
-                obstacles
-                    .unsure
-                    .push(format!("pod {name} is bound to {words}"));
-                obstacles.spared.insert(name);
+            Standing::Unknown(location) => {
+                findings
+                    .unverified
+                    .push(format!("pod {name} is bound to {location}"));
+                findings.spared_pods.insert(name);
             }
-            Standing::Outside(words) => {
-                obstacles.outside.push(format!("pod {name} is on {words}"));
-                if lingers(pod) {
-                    steps.push(Step::Tell {
+            Standing::Outside(location) => {
+                findings.violations.push(format!("pod {name} is on {location}"));
+                if needs_fencing(pod) {
+                    steps.push(Step::EmitEvent {
                         reason: reasons::FENCED,
-                        note: format!("stopping pod {name} because of a residency violation: the pod is on {words}"),
+                        note: format!("stopping pod {name} because of a residency violation: the pod is on {location}"),
                     });
                     steps.push(Step::Fence {
                         name,

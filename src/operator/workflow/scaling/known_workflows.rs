@@ -11,97 +11,97 @@ use std::time::{Duration, Instant};
 use kube::ResourceExt;
 
 use super::reasons;
-use super::scale::Scaled;
+use super::scale::ScaleOutcome;
 use domicile_api::RightsWorkflow;
 use domicile_rules::scaling::{Doubt, Outlook, Pool, Reason, WantedWorkers};
 
 /// The number of consecutive failed reads after which the backlog counts as unknown. Fewer are
 /// tolerated because a failover takes about a second.
-const FORGIVEN: u32 = 3;
+const FAILURE_THRESHOLD: u32 = 3;
 /// How long a forecast of missed deadlines or a scaling reason is kept before it is replaced. This
 /// prevents flapping near a threshold.
-const CALM: Duration = Duration::from_secs(60);
+const STABILIZATION_WINDOW: Duration = Duration::from_secs(60);
 
 /// The scaling decision for one region's workers.
 #[derive(Clone, Debug, PartialEq)]
-pub struct PoolStanding {
-    pub found: Pool,
-    pub wish: WantedWorkers,
+pub struct PoolScalingState {
+    pub observed: Pool,
+    pub desired: WantedWorkers,
     /// The result of applying the decision.
-    pub scaled: Scaled,
+    pub outcome: ScaleOutcome,
 }
 
 /// The scaling decision for all workers of a workflow.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct WorkflowStanding {
+pub struct WorkflowScalingState {
     /// One entry for each region whose Deployment exists.
-    pub pools: Vec<PoolStanding>,
+    pub pools: Vec<PoolScalingState>,
     /// The forecast of missed deadlines. `None` if unknown.
-    pub outlook: Option<Outlook>,
+    pub forecast: Option<Outlook>,
     /// Why the backlog is unknown, if it is.
-    pub doubt: Option<Doubt>,
+    pub backlog_error: Option<Doubt>,
 }
 
 /// A workflow's latest scaling decision, with explanations for the status.
 #[derive(Clone, Debug, PartialEq)]
-pub struct ExplainedStanding {
-    pub standing: WorkflowStanding,
+pub struct ScalingReport {
+    pub state: WorkflowScalingState,
     /// The explanation of each region's worker count. It is updated only when the count or the kind
     /// of reason changes, so that the numbers in it stay stable between reads.
     pub reasons: HashMap<String, String>,
 }
 
 /// The reported explanation of a region's worker count.
-struct Why {
+struct Explanation {
     workers: u32,
     kind: Discriminant<Reason>,
-    at: Instant,
-    words: String,
+    updated_at: Instant,
+    message: String,
 }
 
 #[derive(Default)]
-struct Entry {
+struct CacheEntry {
     workflow: (String, String),
-    twin: bool,
-    standing: WorkflowStanding,
-    reasons: HashMap<String, Why>,
-    vain: u32,
-    late: Option<(Instant, Outlook)>,
+    is_shadow: bool,
+    state: WorkflowScalingState,
+    reasons: HashMap<String, Explanation>,
+    consecutive_failures: u32,
+    last_late_forecast: Option<(Instant, Outlook)>,
 }
 
 /// The scaling state of all workflows, by UID.
 #[derive(Default)]
-pub struct Standings {
-    entries: Mutex<HashMap<String, Entry>>,
+pub struct ScalingCache {
+    entries: Mutex<HashMap<String, CacheEntry>>,
 }
 
-impl Standings {
-    fn entries(&self) -> MutexGuard<'_, HashMap<String, Entry>> {
+impl ScalingCache {
+    fn entries(&self) -> MutexGuard<'_, HashMap<String, CacheEntry>> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Stores a decision, and returns whether the status must be updated.
-    pub fn note(&self, uid: &str, workflow: &RightsWorkflow, standing: WorkflowStanding) -> bool {
+    pub fn update(&self, uid: &str, workflow: &RightsWorkflow, state: WorkflowScalingState) -> bool {
         let mut entries = self.entries();
         let entry = entries.entry(uid.to_owned()).or_default();
         entry.workflow = (
             workflow.namespace().unwrap_or_default(),
             workflow.name_any(),
         );
-        entry.twin = workflow.is_twin();
-        entry.take(standing, Instant::now())
+        entry.is_shadow = workflow.is_twin();
+        entry.update(state, Instant::now())
     }
 
     /// Returns the latest decision for a workflow.
     #[must_use]
-    pub fn of(&self, uid: Option<&str>) -> Option<ExplainedStanding> {
+    pub fn get(&self, uid: Option<&str>) -> Option<ScalingReport> {
         let entries = self.entries();
         let entry = entries.get(uid?)?;
         let reasons = entry.reasons.iter();
-        Some(ExplainedStanding {
-            standing: entry.standing.clone(),
+        Some(ScalingReport {
+            state: entry.state.clone(),
             reasons: reasons
-                .map(|(region, why)| (region.clone(), why.words.clone()))
+                .map(|(region, explanation)| (region.clone(), explanation.message.clone()))
                 .collect(),
         })
     }
@@ -109,73 +109,73 @@ impl Standings {
     /// Returns the state of each workflow with its namespace and name. Shadow workflows are
     /// excluded, because alerts and dashboards aggregate these values.
     #[must_use]
-    pub fn all(&self) -> Vec<((String, String), WorkflowStanding)> {
+    pub fn snapshot(&self) -> Vec<((String, String), WorkflowScalingState)> {
         let entries = self.entries();
-        let all = entries.values().filter(|e| !e.twin);
-        all.map(|e| (e.workflow.clone(), e.standing.clone()))
+        let real_workflows = entries.values().filter(|e| !e.is_shadow);
+        real_workflows.map(|e| (e.workflow.clone(), e.state.clone()))
             .collect()
     }
 
     /// Removes the state of a deleted or paused workflow.
-    pub fn forget(&self, uid: &str) {
+    pub fn remove(&self, uid: &str) {
         self.entries().remove(uid);
     }
 }
 
-impl Entry {
-    fn take(&mut self, mut standing: WorkflowStanding, now: Instant) -> bool {
-        self.vain = if standing.doubt.is_some() {
-            self.vain.saturating_add(1)
+impl CacheEntry {
+    fn update(&mut self, mut state: WorkflowScalingState, now: Instant) -> bool {
+        self.consecutive_failures = if state.backlog_error.is_some() {
+            self.consecutive_failures.saturating_add(1)
         } else {
             0
         };
-        let forgiven = self.vain > 0 && self.vain < FORGIVEN;
-        if forgiven {
+        let is_transient_failure = self.consecutive_failures > 0 && self.consecutive_failures < FAILURE_THRESHOLD;
+        if is_transient_failure {
             // Keep the previous values during a brief outage.
-            standing.doubt = self.standing.doubt;
-            standing.outlook.clone_from(&self.standing.outlook);
+            state.backlog_error = self.state.backlog_error;
+            state.forecast.clone_from(&self.state.forecast);
         }
-        match &standing.outlook {
-            Some(outlook) if outlook.late.steps > 0 => self.late = Some((now, outlook.clone())),
+        match &state.forecast {
+            Some(forecast) if forecast.late.steps > 0 => self.last_late_forecast = Some((now, forecast.clone())),
             Some(_) => {
-                let late = self.late.take();
-                self.late = late.filter(|(at, _)| now.saturating_duration_since(*at) < CALM);
-                if let Some((_, late)) = &self.late {
-                    standing.outlook = Some(late.clone());
+                let late = self.last_late_forecast.take();
+                self.last_late_forecast = late.filter(|(at, _)| now.saturating_duration_since(*at) < STABILIZATION_WINDOW);
+                if let Some((_, late)) = &self.last_late_forecast {
+                    state.forecast = Some(late.clone());
                 }
             }
             None => {}
         }
-        for pool in &standing.pools {
-            let (workers, kind) = (pool.wish.workers, discriminant(&pool.wish.reason));
-            let known = self.reasons.get(&pool.wish.region);
-            let current = known.is_some_and(|known| {
-                let recent = now.saturating_duration_since(known.at) < CALM;
-                known.workers == workers && (known.kind == kind || recent || forgiven)
+        for pool in &state.pools {
+            let (workers, kind) = (pool.desired.workers, discriminant(&pool.desired.reason));
+            let previous = self.reasons.get(&pool.desired.region);
+            let up_to_date = previous.is_some_and(|previous| {
+                let recent = now.saturating_duration_since(previous.updated_at) < STABILIZATION_WINDOW;
+                previous.workers == workers && (previous.kind == kind || recent || is_transient_failure)
             });
-            if !current {
-                let why = Why {
+            if !up_to_date {
+                let explanation = Explanation {
                     workers,
                     kind,
-                    at: now,
-                    words: reasons::why(&pool.wish.reason),
+                    updated_at: now,
+                    message: reasons::explain(&pool.desired.reason),
                 };
-                self.reasons.insert(pool.wish.region.clone(), why);
+                self.reasons.insert(pool.desired.region.clone(), explanation);
             }
         }
-        let before = std::mem::replace(&mut self.standing, standing);
-        notable(&before) != notable(&self.standing)
+        let before = std::mem::replace(&mut self.state, state);
+        significant_fields(&before) != significant_fields(&self.state)
     }
 }
 
 /// Returns the parts of the state that conditions depend on, without the counters that change with
 /// every read.
-fn notable(standing: &WorkflowStanding) -> impl PartialEq + use<> {
-    let pools: Vec<_> = standing
+fn significant_fields(state: &WorkflowScalingState) -> impl PartialEq + use<> {
+    let pools: Vec<_> = state
         .pools
         .iter()
-        .map(|p| (p.wish.region.clone(), p.wish.workers, p.scaled.clone()))
+        .map(|p| (p.desired.region.clone(), p.desired.workers, p.outcome.clone()))
         .collect();
-    let late = standing.outlook.as_ref().map(|o| o.late.steps > 0);
-    (pools, late, standing.doubt)
+    let late = state.forecast.as_ref().map(|o| o.late.steps > 0);
+    (pools, late, state.backlog_error)
 }

@@ -6,37 +6,37 @@
 use std::time::Duration;
 
 use crate::workflow::backlog;
-use crate::workflow::workflows::Workflows;
+use crate::workflow::workflows::WorkflowControllerState;
 use domicile_api::{PrivacyDataStore, RightsWorkflow};
 use domicile_ledger::demand;
 use domicile_rules::scaling::{Doubt, Reading};
 
 /// Queries and listens to one workflow's ledger.
 #[derive(Default)]
-pub struct LedgerCalls(demand::Asker);
+pub struct LedgerClient(demand::Asker);
 
-impl LedgerCalls {
+impl LedgerClient {
     /// Reads the current backlog, connecting first if necessary.
     pub async fn read(
         &mut self,
-        workflows: &Workflows,
+        controller_state: &WorkflowControllerState,
         workflow: &RightsWorkflow,
         store: &PrivacyDataStore,
     ) -> Result<Reading, Doubt> {
         self.0
-            .read(backlog::reach(workflows, workflow, store))
+            .read(backlog::connect_to_ledger(controller_state, workflow, store))
             .await
     }
 
     /// Returns the duration of the last query, excluding the time to connect.
     #[must_use]
-    pub fn took(&self) -> Duration {
+    pub fn last_latency(&self) -> Duration {
         self.0.took
     }
 
     /// Waits until a request has been submitted since the last notification, or the connection has
     /// closed. Never completes without a connection.
-    pub async fn called(&self) {
+    pub async fn wait_for_notification(&self) {
         self.0.called().await;
     }
 }

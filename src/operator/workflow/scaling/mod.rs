@@ -29,13 +29,13 @@ use kube::ResourceExt;
 use kube::runtime::reflector::{ObjectRef, Store};
 use tokio::task::AbortHandle;
 
-use self::known_workflows::{PoolStanding, WorkflowStanding};
-use self::ledger_calls::LedgerCalls;
-use self::pools::FoundPool;
-use self::scale::Scaled;
-use super::backlog::Poke;
-use crate::geography::References;
-use crate::workflow::workflows::Workflows;
+use self::known_workflows::{PoolScalingState, WorkflowScalingState};
+use self::ledger_calls::LedgerClient;
+use self::pools::ObservedPool;
+use self::scale::ScaleOutcome;
+use super::backlog::WorkflowRef;
+use crate::geography::ReferenceCaches;
+use crate::workflow::workflows::WorkflowControllerState;
 use domicile_api::rights_workflow::Scaling;
 use domicile_api::{RightsWorkflow, labels};
 use domicile_ledger::demand::TOO_SLOW;
@@ -45,30 +45,30 @@ use domicile_rules::scaling::{
 };
 
 /// How often the supervisor checks for created and deleted workflows.
-const TICK: Duration = Duration::from_secs(1);
+const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a ledger is read if it sends no notification.
-const POLL: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// The minimum cooldown after a read. A burst sends thousands of notifications.
-const QUIET: Duration = Duration::from_millis(250);
+const MIN_COOLDOWN: Duration = Duration::from_millis(250);
 /// The cooldown as a multiple of the last query's duration, because counting a million steps takes
 /// a while.
-const SHARE: u32 = 10;
+const COOLDOWN_FACTOR: u32 = 10;
 /// The maximum cooldown. An older result would be stale.
-const PATIENCE: Duration = Duration::from_secs(15);
+const MAX_COOLDOWN: Duration = Duration::from_secs(15);
 /// The maximum number of a worker's connections to the ledger, including the one that listens for
 /// notifications.
-const OF_LEDGER: u32 = 7;
+const LEDGER_CONNECTIONS: u32 = 7;
 /// A worker's connections to each target in the ledger's store: for erasing, reading and coverage
 /// scans.
-const OF_TARGET: u32 = 3;
+const CONNECTIONS_PER_TARGET: u32 = 3;
 
 /// Runs a scaling loop for each workflow until the process exits. Status updates are requested
 /// through `reconcile_tx`.
 pub async fn run(
-    workflows: Arc<Workflows>,
-    references: Arc<References>,
+    controller_state: Arc<WorkflowControllerState>,
+    references: Arc<ReferenceCaches>,
     deployments: Store<Deployment>,
-    poke: mpsc::UnboundedSender<Poke>,
+    reconcile_tx: mpsc::UnboundedSender<WorkflowRef>,
 ) {
     let mut running: HashMap<String, AbortHandle> = HashMap::new();
     // Until the cache is synced, every workflow would appear to have no workers. This fails only at
@@ -77,226 +77,226 @@ pub async fn run(
         return;
     }
     loop {
-        let there: HashMap<String, _> = references
+        let existing: HashMap<String, _> = references
             .workflows
             .state()
             .iter()
             .filter_map(|w| Some((w.uid()?, ObjectRef::from(&**w))))
             .collect();
         running.retain(|uid, task| {
-            let stays = there.contains_key(uid);
-            if !stays {
+            let exists = existing.contains_key(uid);
+            if !exists {
                 task.abort();
-                workflows.standings.forget(uid);
+                controller_state.scaling.remove(uid);
             }
-            stays && !task.is_finished()
+            exists && !task.is_finished()
         });
-        for (uid, reference) in there {
+        for (uid, reference) in existing {
             running.entry(uid.clone()).or_insert_with(|| {
-                let follower = Follower {
-                    workflows: workflows.clone(),
+                let scaler = WorkflowScaler {
+                    controller_state: controller_state.clone(),
                     references: references.clone(),
                     deployments: deployments.clone(),
-                    poke: poke.clone(),
+                    reconcile_tx: reconcile_tx.clone(),
                     reference,
                     uid,
-                    began: Instant::now(),
-                    calls: LedgerCalls::default(),
-                    memory: ScalingMemory::default(),
-                    lag: StartLag::default(),
-                    asked: HashMap::new(),
-                    reported: HashMap::new(),
-                    vain: 0,
+                    started_at: Instant::now(),
+                    ledger: LedgerClient::default(),
+                    autoscaler: ScalingMemory::default(),
+                    startup_time: StartLag::default(),
+                    pending_scale_ups: HashMap::new(),
+                    last_recommended: HashMap::new(),
+                    consecutive_failures: 0,
                 };
-                tokio::spawn(follower.follow()).abort_handle()
+                tokio::spawn(scaler.run()).abort_handle()
             });
         }
-        tokio::time::sleep(TICK).await;
+        tokio::time::sleep(TICK_INTERVAL).await;
     }
 }
 
 /// The scaling loop of one workflow.
-struct Follower {
-    workflows: Arc<Workflows>,
-    references: Arc<References>,
+struct WorkflowScaler {
+    controller_state: Arc<WorkflowControllerState>,
+    references: Arc<ReferenceCaches>,
     deployments: Store<Deployment>,
-    poke: mpsc::UnboundedSender<Poke>,
+    reconcile_tx: mpsc::UnboundedSender<WorkflowRef>,
     reference: ObjectRef<RightsWorkflow>,
     uid: String,
-    began: Instant,
-    calls: LedgerCalls,
-    memory: ScalingMemory,
-    lag: StartLag,
+    started_at: Instant,
+    ledger: LedgerClient,
+    autoscaler: ScalingMemory,
+    startup_time: StartLag,
     /// The time and the target count of each region's unfinished scale-up.
-    asked: HashMap<String, (Instant, u32)>,
+    pending_scale_ups: HashMap<String, (Instant, u32)>,
     /// The last recommended worker count of each region, for pools that are scaled externally.
-    reported: HashMap<String, u32>,
+    last_recommended: HashMap<String, u32>,
     /// The number of consecutive failed reads.
-    vain: u32,
+    consecutive_failures: u32,
 }
 
-impl Follower {
-    async fn follow(mut self) {
+impl WorkflowScaler {
+    async fn run(mut self) {
         loop {
             let Some(workflow) = self.workflow() else {
                 return;
             };
-            let mut pause = QUIET;
+            let mut cooldown = MIN_COOLDOWN;
             if is_paused(&workflow) {
-                self.workflows.standings.forget(&self.uid);
+                self.controller_state.scaling.remove(&self.uid);
             } else {
-                let reading = self.read(&workflow).await;
-                pause = self.pause(self.calls.took(), reading.as_ref().err());
-                self.act(&workflow, reading).await;
+                let sample = self.read(&workflow).await;
+                cooldown = self.next_cooldown(self.ledger.last_latency(), sample.as_ref().err());
+                self.scale_pools(&workflow, sample).await;
             }
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(cooldown).await;
             // Poll sooner after a failure, because no notifications arrive without a connection.
-            let poll = if self.vain > 0 { QUIET } else { POLL };
+            let poll_interval = if self.consecutive_failures > 0 { MIN_COOLDOWN } else { POLL_INTERVAL };
             tokio::select! {
-                () = self.calls.called() => {}
-                () = tokio::time::sleep(poll.saturating_sub(pause)) => {}
+                () = self.ledger.wait_for_notification() => {}
+                () = tokio::time::sleep(poll_interval.saturating_sub(cooldown)) => {}
             }
         }
     }
 
     /// Returns the cooldown after a read, from its latency and its error.
-    fn pause(&mut self, took: Duration, doubt: Option<&Doubt>) -> Duration {
-        match doubt {
+    fn next_cooldown(&mut self, latency: Duration, error: Option<&Doubt>) -> Duration {
+        match error {
             // The primary may return at any moment, so retry quickly, with exponential backoff.
-            Some(Doubt::Unread(why)) if *why != TOO_SLOW => {
-                let pause = QUIET * 2u32.pow(self.vain.min(4));
-                self.vain = self.vain.saturating_add(1);
-                pause
+            Some(Doubt::Unread(cause)) if *cause != TOO_SLOW => {
+                let cooldown = MIN_COOLDOWN * 2u32.pow(self.consecutive_failures.min(4));
+                self.consecutive_failures = self.consecutive_failures.saturating_add(1);
+                cooldown
             }
             _ => {
-                self.vain = 0;
-                (took * SHARE).clamp(QUIET, PATIENCE)
+                self.consecutive_failures = 0;
+                (latency * COOLDOWN_FACTOR).clamp(MIN_COOLDOWN, MAX_COOLDOWN)
             }
         }
     }
 
     fn workflow(&self) -> Option<Arc<RightsWorkflow>> {
-        let found = self.references.workflows.get(&self.reference)?;
-        (found.uid().as_deref() == Some(&self.uid)).then_some(found)
+        let cached = self.references.workflows.get(&self.reference)?;
+        (cached.uid().as_deref() == Some(&self.uid)).then_some(cached)
     }
 
     async fn read(&mut self, workflow: &RightsWorkflow) -> Result<Reading, Doubt> {
-        let store = self.references.ledger_of(workflow);
+        let store = self.references.ledger_store(workflow);
         let store = store.ok_or(Doubt::Unread("the store does not exist"))?;
-        self.calls.read(&self.workflows, workflow, &store).await
+        self.ledger.read(&self.controller_state, workflow, &store).await
     }
 
     /// Computes the desired worker counts, applies them, and updates the scaling cache.
-    async fn act(&mut self, workflow: &RightsWorkflow, reading: Result<Reading, Doubt>) {
-        let busy = reading.as_ref().map(|r| r.busy.clone());
+    async fn scale_pools(&mut self, workflow: &RightsWorkflow, sample: Result<Reading, Doubt>) {
+        let busy = sample.as_ref().map(|r| r.busy.clone());
         let busy = busy.unwrap_or_default();
-        let found = pools::find(workflow, &self.deployments.state(), &busy);
-        self.see_starts(&found);
-        let recommends = workflow.spec.workers.scaling == Scaling::Recommend;
-        let backlog = self.workflows.backlogs.reading(Some(&self.uid));
-        let held = backlog.tally().and_then(|tally| tally.held.as_ref());
-        let watched = pools::with_watch(&found, held);
-        let known = found.iter().zip(&watched).map(|(found, pool)| {
+        let observed = pools::observe_pools(workflow, &self.deployments.state(), &busy);
+        self.record_startup_times(&observed);
+        let recommend_only = workflow.spec.workers.scaling == Scaling::Recommend;
+        let backlog = self.controller_state.backlogs.ledger_state(Some(&self.uid));
+        let omission_regions = backlog.summary().and_then(|summary| summary.omission_regions.as_ref());
+        let adjusted = pools::with_omission_watchers(&observed, omission_regions);
+        let inputs = observed.iter().zip(&adjusted).map(|(observed, pool)| {
             let mut pool = pool.clone();
-            if recommends || found.owner.is_some() {
+            if recommend_only || observed.external_manager.is_some() {
                 // Start from the last recommendation, so that it is stabilized like an applied
                 // count.
-                let reported = self.reported.get(&pool.region);
+                let reported = self.last_recommended.get(&pool.region);
                 pool.workers = reported.copied().unwrap_or(pool.workers);
             }
             pool
         });
-        let known: Vec<_> = known.collect();
+        let inputs: Vec<_> = inputs.collect();
         let settings = ScalingSettings {
-            lag: self.lag.seconds(),
+            lag: self.startup_time.seconds(),
             promptness: f64::from(workflow.spec.promptness_seconds),
-            connections: connections(workflow),
+            connections: connections_per_worker(workflow),
         };
-        let now = self.began.elapsed().as_secs_f64();
+        let now = self.started_at.elapsed().as_secs_f64();
         let ScalingDecision {
-            wishes,
-            outlook,
-            doubt,
-        } = self.memory.decide(now, reading, &known, settings);
-        let mut standing = Vec::new();
-        for ((found, watched), mut wish) in found.iter().zip(watched).zip(wishes) {
-            let idle = matches!(wish.reason, Reason::Limits(Binding::Nothing));
-            if idle && watched.min > found.pool.min {
-                wish.reason = Reason::Watches;
+            wishes: desired_counts,
+            outlook: forecast,
+            doubt: backlog_error,
+        } = self.autoscaler.decide(now, sample, &inputs, settings);
+        let mut state = Vec::new();
+        for ((observed, adjusted), mut desired) in observed.iter().zip(adjusted).zip(desired_counts) {
+            let idle = matches!(desired.reason, Reason::Limits(Binding::Nothing));
+            if idle && adjusted.min > observed.pool.min {
+                desired.reason = Reason::Watches;
             }
-            self.reported.insert(wish.region.clone(), wish.workers);
-            let scaled = if recommends {
-                Scaled::OnlyReported
+            self.last_recommended.insert(desired.region.clone(), desired.workers);
+            let outcome = if recommend_only {
+                ScaleOutcome::RecommendOnly
             } else {
-                self.set(workflow, found, &wish, &busy).await
+                self.scale_pool(workflow, observed, &desired, &busy).await
             };
-            standing.push(PoolStanding {
-                found: found.pool.clone(),
-                wish,
-                scaled,
+            state.push(PoolScalingState {
+                observed: observed.pool.clone(),
+                desired,
+                outcome,
             });
         }
-        let standing = WorkflowStanding {
-            pools: standing,
-            outlook,
-            doubt,
+        let state = WorkflowScalingState {
+            pools: state,
+            forecast,
+            backlog_error,
         };
-        if self.workflows.standings.note(&self.uid, workflow, standing) {
+        if self.controller_state.scaling.update(&self.uid, workflow, state) {
             let reference = ObjectRef::new(&workflow.name_any())
                 .within(&workflow.namespace().unwrap_or_default());
-            let _ = self.poke.unbounded_send(reference);
+            let _ = self.reconcile_tx.unbounded_send(reference);
         }
     }
 
     /// Sets a region's worker count if it differs and the operator manages it.
-    async fn set(
+    async fn scale_pool(
         &mut self,
         workflow: &RightsWorkflow,
-        found: &FoundPool,
-        wish: &WantedWorkers,
+        observed: &ObservedPool,
+        desired: &WantedWorkers,
         busy: &std::collections::BTreeSet<String>,
-    ) -> Scaled {
-        let takes_over = workflow
+    ) -> ScaleOutcome {
+        let take_over = workflow
             .annotations()
             .get(labels::TAKE_REPLICAS)
-            .is_some_and(|regions| regions.split(',').any(|r| r.trim() == found.pool.region));
-        let takes_over = takes_over && found.owner.is_some();
-        if let Some(owner) = found.owner.as_ref().filter(|_| !takes_over) {
-            return Scaled::SetBy(owner.clone());
+            .is_some_and(|regions| regions.split(',').any(|r| r.trim() == observed.pool.region));
+        let take_over = take_over && observed.external_manager.is_some();
+        if let Some(owner) = observed.external_manager.as_ref().filter(|_| !take_over) {
+            return ScaleOutcome::ManagedBy(owner.clone());
         }
-        if wish.workers == found.pool.workers && !takes_over {
-            return Scaled::AsDecided;
+        if desired.workers == observed.pool.workers && !take_over {
+            return ScaleOutcome::Applied;
         }
-        let change = scale::Change {
+        let change = scale::ScaleRequest {
             workflow,
-            found,
-            wish,
+            observed,
+            desired,
             busy,
-            takes_over,
+            take_over,
         };
-        let ctx = &self.workflows.ctx;
-        let scaled = scale::scale(&ctx.client, &ctx.recorder, &change).await;
-        if matches!(scaled, Scaled::AsDecided) && wish.workers > found.pool.workers {
-            let region = found.pool.region.clone();
-            self.asked.insert(region, (Instant::now(), wish.workers));
+        let ctx = &self.controller_state.ctx;
+        let outcome = scale::scale(&ctx.client, &ctx.recorder, &change).await;
+        if matches!(outcome, ScaleOutcome::Applied) && desired.workers > observed.pool.workers {
+            let region = observed.pool.region.clone();
+            self.pending_scale_ups.insert(region, (Instant::now(), desired.workers));
         }
-        scaled
+        outcome
     }
 
     /// Measures the startup time of workers whenever a scale-up has become fully ready.
-    fn see_starts(&mut self, found: &[FoundPool]) {
-        for found in found {
-            let asked = self.asked.get(&found.pool.region).copied();
-            let Some((at, workers)) = asked else { continue };
-            if found.pool.ready >= workers {
-                self.lag.saw(at.elapsed().as_secs_f64());
+    fn record_startup_times(&mut self, observed: &[ObservedPool]) {
+        for observed in observed {
+            let pending = self.pending_scale_ups.get(&observed.pool.region).copied();
+            let Some((at, workers)) = pending else { continue };
+            if observed.pool.ready >= workers {
+                self.startup_time.saw(at.elapsed().as_secs_f64());
             }
-            if found.pool.ready >= workers || found.pool.workers != workers {
+            if observed.pool.ready >= workers || observed.pool.workers != workers {
                 // A different replica count invalidates the measurement, unless the cache may not
                 // have caught up with the scale-up yet.
-                let is_seen = found.pool.workers == workers || at.elapsed() > POLL;
-                if is_seen {
-                    self.asked.remove(&found.pool.region);
+                let cache_synced = observed.pool.workers == workers || at.elapsed() > POLL_INTERVAL;
+                if cache_synced {
+                    self.pending_scale_ups.remove(&observed.pool.region);
                 }
             }
         }
@@ -304,16 +304,16 @@ impl Follower {
 }
 
 /// Returns the maximum number of connections from one worker to the ledger's store.
-fn connections(workflow: &RightsWorkflow) -> u32 {
+fn connections_per_worker(workflow: &RightsWorkflow) -> u32 {
     let ledger = &workflow.spec.ledger_ref.name;
-    let there = workflow.spec.targets.iter().filter(|target| {
+    let colocated_targets = workflow.spec.targets.iter().filter(|target| {
         let store = target
             .postgresql
             .as_ref()
             .and_then(|p| p.store_ref.as_ref());
         store.is_some_and(|store| store.name == *ledger)
     });
-    OF_LEDGER + OF_TARGET * u32::try_from(there.count()).unwrap_or(u32::MAX / OF_TARGET / 2)
+    LEDGER_CONNECTIONS + CONNECTIONS_PER_TARGET * u32::try_from(colocated_targets.count()).unwrap_or(u32::MAX / CONNECTIONS_PER_TARGET / 2)
 }
 
 fn is_paused(workflow: &RightsWorkflow) -> bool {

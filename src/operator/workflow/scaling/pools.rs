@@ -14,50 +14,50 @@ use domicile_api::names::rights as names;
 use domicile_rules::scaling::Pool;
 
 /// The placeholder for a field manager that Kubernetes did not record.
-const UNNAMED: &str = "unnamed";
+const UNKNOWN_MANAGER: &str = "unnamed";
 
 /// The observed state of one region's workers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FoundPool {
+pub struct ObservedPool {
     /// The input for the scaling decision.
     pub pool: Pool,
     /// The name of the Deployment.
     pub deployment: String,
     /// The field manager of the replica count, if it is not the operator.
-    pub owner: Option<String>,
+    pub external_manager: Option<String>,
 }
 
 /// Returns the workflow's pools whose Deployments exist. `busy` holds the names of the workers that
 /// have claimed steps.
 #[must_use]
-pub fn find(
+pub fn observe_pools(
     workflow: &RightsWorkflow,
     deployments: &[Arc<Deployment>],
     busy: &BTreeSet<String>,
-) -> Vec<FoundPool> {
+) -> Vec<ObservedPool> {
     let (name, namespace) = (workflow.name_any(), workflow.namespace());
     let pools = workflow.spec.workers.pools.iter();
-    let found = pools.filter_map(|pool| {
+    let observed = pools.filter_map(|pool| {
         let deployment = names::worker(&name, &pool.region);
-        let seen = deployments
+        let cached = deployments
             .iter()
             .find(|d| d.name_any() == deployment && d.namespace() == namespace)?;
-        let status = seen.status.as_ref();
-        let busy = busy.iter().filter(|pod| may_be_of(pod, &deployment));
-        Some(FoundPool {
+        let status = cached.status.as_ref();
+        let busy = busy.iter().filter(|pod| may_belong_to(pod, &deployment));
+        Some(ObservedPool {
             pool: Pool {
                 region: pool.region.clone(),
-                min: count(Some(pool.min)),
-                max: count(Some(pool.max)),
-                workers: replicas(seen),
-                ready: count(status.and_then(|s| s.ready_replicas)),
+                min: to_u32(Some(pool.min)),
+                max: to_u32(Some(pool.max)),
+                workers: replicas(cached),
+                ready: to_u32(status.and_then(|s| s.ready_replicas)),
                 busy: u32::try_from(busy.count()).unwrap_or(u32::MAX),
             },
-            owner: owner(seen),
+            external_manager: external_manager(cached),
             deployment,
         })
     });
-    found.collect()
+    observed.collect()
 }
 
 /// Raises the minimum of some pools to one worker while omissions block requests.
@@ -66,14 +66,14 @@ pub fn find(
 /// if no step is due. It runs in each of `omission_regions`, or in the first pool if none of these
 /// regions has a pool. `None` means that no request is blocked.
 #[must_use]
-pub fn with_watch(found: &[FoundPool], held: Option<&BTreeSet<String>>) -> Vec<Pool> {
-    let mut pools: Vec<Pool> = found.iter().map(|found| found.pool.clone()).collect();
-    let Some(held) = held else {
+pub fn with_omission_watchers(observed: &[ObservedPool], omission_regions: Option<&BTreeSet<String>>) -> Vec<Pool> {
+    let mut pools: Vec<Pool> = observed.iter().map(|observed| observed.pool.clone()).collect();
+    let Some(omission_regions) = omission_regions else {
         return pools;
     };
-    let anywhere = pools.iter().all(|pool| !held.contains(&pool.region));
-    for (at, pool) in pools.iter_mut().enumerate() {
-        if held.contains(&pool.region) || anywhere && at == 0 {
+    let no_matching_pool = pools.iter().all(|pool| !omission_regions.contains(&pool.region));
+    for (index, pool) in pools.iter_mut().enumerate() {
+        if omission_regions.contains(&pool.region) || no_matching_pool && index == 0 {
             pool.min = pool.min.max(1);
         }
     }
@@ -83,12 +83,12 @@ pub fn with_watch(found: &[FoundPool], held: Option<&BTreeSet<String>>) -> Vec<P
 /// Returns the replica count in a Deployment's spec.
 #[must_use]
 pub fn replicas(deployment: &Deployment) -> u32 {
-    let asked = deployment.spec.replicas;
+    let specified = deployment.spec.replicas;
     // The API server defaults an unset count to 1.
-    count(Some(asked.unwrap_or(1)))
+    to_u32(Some(specified.unwrap_or(1)))
 }
 
-fn count(n: Option<i32>) -> u32 {
+fn to_u32(n: Option<i32>) -> u32 {
     n.and_then(|n| u32::try_from(n).ok()).unwrap_or(0)
 }
 
@@ -96,12 +96,12 @@ fn count(n: Option<i32>) -> u32 {
 ///
 /// Kubernetes appends a hash and five characters to the Deployment's name, and truncates long
 /// names. A truncated name is ambiguous, and counts as a match if its prefix does.
-fn may_be_of(pod: &str, deployment: &str) -> bool {
-    let own = pod
+fn may_belong_to(pod: &str, deployment: &str) -> bool {
+    let prefix = pod
         .rsplit_once('-')
         .and_then(|(rest, _)| rest.rsplit_once('-'));
-    match own {
-        Some((own, _)) if own == deployment => true,
+    match prefix {
+        Some((prefix, _)) if prefix == deployment => true,
         _ => pod.len() >= 63 && pod.get(..40) == deployment.get(..40),
     }
 }
@@ -109,14 +109,14 @@ fn may_be_of(pod: &str, deployment: &str) -> bool {
 /// Returns the field manager that last set the replica count, unless that was the operator. This is
 /// typically an autoscaler or `kubectl scale`.
 #[must_use]
-pub fn owner(deployment: &Deployment) -> Option<String> {
-    let sets = |entry: &&ManagedFieldsEntry| {
+pub fn external_manager(deployment: &Deployment) -> Option<String> {
+    let manages_replicas = |entry: &&ManagedFieldsEntry| {
         let fields = entry.fields_v1.as_ref().map(|f| &f.0);
         fields.is_some_and(|f| f["f:spec"].get("f:replicas").is_some())
     };
     let managers = deployment.metadata.managed_fields.iter().flatten();
     let setters: BTreeSet<String> = managers
-        .filter(sets)
+        .filter(manages_replicas)
         .filter_map(|e| e.manager.clone())
         .collect();
     if setters.contains(OPERATOR_FIELD_MANAGER) {
@@ -124,7 +124,7 @@ pub fn owner(deployment: &Deployment) -> Option<String> {
     }
     // Kubernetes 1.37 records no manager when replicas are set to 0 through `/scale`. The operator
     // is always recorded, because it uses server-side apply.
-    Some(setters.into_iter().next().unwrap_or(UNNAMED.to_owned()))
+    Some(setters.into_iter().next().unwrap_or(UNKNOWN_MANAGER.to_owned()))
 }
 
 #[cfg(test)]
@@ -133,27 +133,27 @@ mod tests {
     use domicile_rules::scaling::{Reading, ScalingMemory, ScalingSettings};
 
     #[test]
-    fn a_worker_stays_where_requests_wait_for_complete_rules() {
-        let found = ["east", "west"].map(|region| FoundPool {
+    fn keeps_one_worker_while_omissions_block_requests() {
+        let observed = ["east", "west"].map(|region| ObservedPool {
             pool: Pool {
                 region: region.to_owned(),
                 max: 4,
                 ..Pool::default()
             },
             deployment: region.to_owned(),
-            owner: None,
+            external_manager: None,
         });
         let settings = ScalingSettings {
             lag: 5.0,
             promptness: 60.0,
             connections: 1,
         };
-        let workers = |held: Option<&[&str]>| -> Vec<u32> {
-            let held = held.map(|all| all.iter().map(|r| (*r).to_owned()).collect());
-            let pools = with_watch(&found, held.as_ref());
-            let decided =
+        let workers = |omission_regions: Option<&[&str]>| -> Vec<u32> {
+            let omission_regions = omission_regions.map(|regions| regions.iter().map(|r| (*r).to_owned()).collect());
+            let pools = with_omission_watchers(&observed, omission_regions.as_ref());
+            let decision =
                 ScalingMemory::default().decide(1.0, Ok(Reading::default()), &pools, settings);
-            decided.wishes.iter().map(|wish| wish.workers).collect()
+            decision.wishes.iter().map(|desired| desired.workers).collect()
         };
         assert_eq!(workers(None), [0, 0]);
         assert_eq!(workers(Some(&["west"])), [0, 1]);

@@ -9,7 +9,7 @@ use domicile_rules::scaling::{Binding, Reason, Time};
 
 /// Formats a time in UTC, with minute precision.
 #[must_use]
-pub fn moment(at: Time) -> String {
+pub fn format_time(at: Time) -> String {
     #[allow(clippy::cast_possible_truncation)]
     let at = Timestamp::from_second(at as i64).unwrap_or_default();
     at.strftime("%Y-%m-%d %H:%M UTC").to_string()
@@ -17,37 +17,37 @@ pub fn moment(at: Time) -> String {
 
 /// Returns the clause that follows the number of workers in a message.
 #[must_use]
-pub fn why(reason: &Reason) -> String {
+pub fn explain(reason: &Reason) -> String {
     match reason {
-        Reason::Work(binding) => format!("because {}", clause(binding)),
-        Reason::Limits(binding) => format!("bounded by the pool's min or max ({})", clause(binding)),
+        Reason::Work(driver) => format!("because {}", describe_driver(driver)),
+        Reason::Limits(driver) => format!("bounded by the pool's min or max ({})", describe_driver(driver)),
         Reason::NeededLately => "because the pool scales down no further than its recent peak demand".to_owned(),
         Reason::Watches => "because a worker must keep checking the unaccepted omissions that are blocking requests".to_owned(),
         Reason::Busy => "because that many workers are busy".to_owned(),
-        Reason::AfterFailover(binding) => format!(
+        Reason::AfterFailover(driver) => format!(
             "scaling up gradually after a failover of the ledger ({})",
-            clause(binding)
+            describe_driver(driver)
         ),
-        Reason::Connections(binding) => format!(
+        Reason::Connections(driver) => format!(
             "limited by max_connections of the ledger's store ({})",
-            clause(binding)
+            describe_driver(driver)
         ),
-        Reason::Unknown(doubt) => format!("unchanged because the backlog is unknown: {doubt}"),
-        Reason::InCase(doubt) => {
-            format!("as a precaution because the backlog is unknown: {doubt}")
+        Reason::Unknown(error) => format!("unchanged because the backlog is unknown: {error}"),
+        Reason::InCase(error) => {
+            format!("as a precaution because the backlog is unknown: {error}")
         }
     }
 }
 
-fn clause(binding: &Binding) -> String {
-    match binding {
+fn describe_driver(driver: &Binding) -> String {
+    match driver {
         Binding::Nothing => "there is no pending work".to_owned(),
         Binding::Unknown => "the backlog is unknown".to_owned(),
         Binding::Some { target } => format!("target {target} has pending work"),
         Binding::Deadline { target, by, steps } => {
             format!(
                 "{steps} steps for target {target} are due by {}",
-                moment(*by)
+                format_time(*by)
             )
         }
         Binding::Fresh { target, steps } => {

@@ -12,10 +12,10 @@ use kube::runtime::events::{Event, EventType, Recorder};
 use kube::{Api, Client, Resource, ResourceExt};
 use serde_json::json;
 
-use super::pools::{self, FoundPool};
+use super::pools::{self, ObservedPool};
 use super::reasons;
-use crate::common::context::{bounded, words as plain};
-use crate::common::owned_objects::{is_conflict, is_forbidden, is_not_found, short};
+use crate::common::context::{call_api, format_error as plain};
+use crate::common::owned_objects::{is_conflict, is_forbidden, is_not_found, truncate_note};
 use crate::workflow::build::WORKER;
 use domicile_api::conditions::event_reasons;
 use domicile_api::names::OPERATOR_FIELD_MANAGER;
@@ -23,125 +23,125 @@ use domicile_api::{RightsWorkflow, labels};
 use domicile_rules::scaling::WantedWorkers;
 
 /// On scale-down, Kubernetes prefers to remove the pods with the lowest value in this annotation.
-const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
+const DELETION_COST_ANNOTATION: &str = "controller.kubernetes.io/pod-deletion-cost";
 /// The deletion cost of a busy worker. Idle workers have no annotation, which counts as 0.
-const BUSY: &str = "100";
+const BUSY_DELETION_COST: &str = "100";
 /// How often a write is attempted when it conflicts with concurrent changes.
-const ATTEMPTS: usize = 4;
+const MAX_ATTEMPTS: usize = 4;
 
 /// The result of applying a scaling decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Scaled {
+pub enum ScaleOutcome {
     /// The replica count follows the decision.
-    AsDecided,
+    Applied,
     /// The count is only reported, because `spec.workers.scaling` is `Recommend`.
-    OnlyReported,
+    RecommendOnly,
     /// The named field manager controls the replica count.
-    SetBy(String),
+    ManagedBy(String),
     /// The write failed with this error message.
-    Refused(String),
+    Failed(String),
 }
 
 /// A request to scale one worker pool.
-pub struct Change<'a> {
+pub struct ScaleRequest<'a> {
     pub workflow: &'a RightsWorkflow,
     /// The pool's state on which the decision was based.
-    pub found: &'a FoundPool,
-    pub wish: &'a WantedWorkers,
+    pub observed: &'a ObservedPool,
+    pub desired: &'a WantedWorkers,
     /// The names of the workers that have claimed steps.
     pub busy: &'a BTreeSet<String>,
     /// Whether an administrator has asked the operator to take the replica count over from another
     /// field manager.
-    pub takes_over: bool,
+    pub take_over: bool,
 }
 
 /// Writes the replica count and records an event, retrying on conflicts.
-pub async fn scale(client: &Client, recorder: &Recorder, change: &Change<'_>) -> Scaled {
-    for _ in 0..ATTEMPTS {
-        match attempt(client, recorder, change).await {
+pub async fn scale(client: &Client, recorder: &Recorder, request: &ScaleRequest<'_>) -> ScaleOutcome {
+    for _ in 0..MAX_ATTEMPTS {
+        match try_scale(client, recorder, request).await {
             // The Deployment changed concurrently. Its status also changes with every pod update.
             Err(error) if is_conflict(&error) => {}
             // The next reconciliation creates the Deployment.
-            Err(error) if is_not_found(&error) => return Scaled::AsDecided,
+            Err(error) if is_not_found(&error) => return ScaleOutcome::Applied,
             Err(error) => {
                 let remedy = if is_forbidden(&error) {
                     "; update the operator's ClusterRole to the one in this release's Helm chart"
                 } else {
                     ""
                 };
-                return Scaled::Refused(format!("{}{remedy}", plain(&error)));
+                return ScaleOutcome::Failed(format!("{}{remedy}", plain(&error)));
             }
-            Ok(scaled) => return scaled,
+            Ok(outcome) => return outcome,
         }
     }
-    Scaled::Refused(
+    ScaleOutcome::Failed(
         "every update conflicted with a concurrent change to the worker Deployment".to_owned(),
     )
 }
 
-async fn attempt(
+async fn try_scale(
     client: &Client,
     recorder: &Recorder,
-    change: &Change<'_>,
-) -> anyhow::Result<Scaled> {
-    let (workflow, found) = (change.workflow, change.found);
+    request: &ScaleRequest<'_>,
+) -> anyhow::Result<ScaleOutcome> {
+    let (workflow, observed) = (request.workflow, request.observed);
     let namespace = workflow.namespace().unwrap_or_default();
     let deployments: Api<Deployment> = Api::namespaced(client.clone(), &namespace);
-    let name = &found.deployment;
-    let now = bounded("get the worker Deployment", deployments.get(name)).await?;
-    if let Some(owner) = pools::owner(&now).filter(|_| !change.takes_over) {
-        return Ok(Scaled::SetBy(owner));
+    let name = &observed.deployment;
+    let deployment = call_api("get the worker Deployment", deployments.get(name)).await?;
+    if let Some(manager) = pools::external_manager(&deployment).filter(|_| !request.take_over) {
+        return Ok(ScaleOutcome::ManagedBy(manager));
     }
-    let before = pools::replicas(&now);
-    let mut workers = change.wish.workers;
+    let before = pools::replicas(&deployment);
+    let mut workers = request.desired.workers;
     if workers < before {
-        let most = found.pool.max;
-        if workers >= found.pool.workers && before <= most {
+        let max_workers = observed.pool.max;
+        if workers >= observed.pool.workers && before <= max_workers {
             // The decision was based on an outdated, lower count and was not meant as a scale-down.
-            return Ok(Scaled::AsDecided);
+            return Ok(ScaleOutcome::Applied);
         }
         // Busy workers beyond the pool's maximum are removed anyway, and release their steps.
-        let busy = mark(client, change, &namespace).await?.min(most);
+        let busy = update_deletion_costs(client, request, &namespace).await?.min(max_workers);
         workers = workers.max(busy).min(before);
     }
-    if workers == before && !change.takes_over {
-        return Ok(Scaled::AsDecided);
+    if workers == before && !request.take_over {
+        return Ok(ScaleOutcome::Applied);
     }
     // Server-side apply makes the operator a field manager even if the value does not change.
     let patch = json!({
         "apiVersion": "autoscaling/v1", "kind": "Scale",
-        "metadata": { "name": name, "namespace": namespace, "resourceVersion": now.resource_version() },
+        "metadata": { "name": name, "namespace": namespace, "resourceVersion": deployment.resource_version() },
         "spec": { "replicas": workers },
     });
     let params = PatchParams::apply(OPERATOR_FIELD_MANAGER).force();
     let patch = Patch::Apply(patch);
     let scale = deployments.patch_scale(name, &params, &patch);
-    bounded("scale the worker Deployment", scale).await?;
+    call_api("scale the worker Deployment", scale).await?;
     if workers != before {
-        tell(recorder, change, before, workers);
+        record_scale_event(recorder, request, before, workers);
     }
-    Ok(Scaled::AsDecided)
+    Ok(ScaleOutcome::Applied)
 }
 
 /// Logs the change and records an event in the background, so that the next burst is not delayed.
-fn tell(recorder: &Recorder, change: &Change<'_>, before: u32, workers: u32) {
-    let (region, why) = (&change.found.pool.region, reasons::why(&change.wish.reason));
-    let note = format!("scaled workers in {region} from {before} to {workers}, {why}");
-    let workflow = change.workflow.name_any();
-    let namespace = change.workflow.namespace().unwrap_or_default();
-    tracing::info!(%workflow, %namespace, %region, from = before, to = workers, reason = %why, "scaled workers");
+fn record_scale_event(recorder: &Recorder, request: &ScaleRequest<'_>, before: u32, workers: u32) {
+    let (region, explanation) = (&request.observed.pool.region, reasons::explain(&request.desired.reason));
+    let note = format!("scaled workers in {region} from {before} to {workers}, {explanation}");
+    let workflow = request.workflow.name_any();
+    let namespace = request.workflow.namespace().unwrap_or_default();
+    tracing::info!(%workflow, %namespace, %region, from = before, to = workers, reason = %explanation, "scaled workers");
     let event = Event {
         type_: EventType::Normal,
         reason: event_reasons::SCALED.to_owned(),
-        note: Some(short(&note)),
+        note: Some(truncate_note(&note)),
         // Include the counts, because the recorder merges events that differ only in their note.
         action: format!("Scale-{region}-{before}-{workers}"),
         secondary: None,
     };
-    let (recorder, reference) = (recorder.clone(), change.workflow.object_ref(&()));
+    let (recorder, reference) = (recorder.clone(), request.workflow.object_ref(&()));
     tokio::spawn(async move {
-        let written = bounded("create an event", recorder.publish(&event, &reference));
-        if let Err(error) = written.await {
+        let result = call_api("create an event", recorder.publish(&event, &reference));
+        if let Err(error) = result.await {
             tracing::warn!(%workflow, error = plain(&error), "failed to record a Kubernetes event");
         }
     });
@@ -149,37 +149,37 @@ fn tell(recorder: &Recorder, change: &Change<'_>, before: u32, workers: u32) {
 
 /// Sets the deletion cost on busy pods and removes it from idle ones. Returns the number of busy
 /// pods.
-async fn mark(client: &Client, change: &Change<'_>, namespace: &str) -> anyhow::Result<u32> {
+async fn update_deletion_costs(client: &Client, request: &ScaleRequest<'_>, namespace: &str) -> anyhow::Result<u32> {
     let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
     let labels = format!(
         "{}={},{}={WORKER},{}={}",
         labels::WORKFLOW,
-        change.workflow.name_any(),
+        request.workflow.name_any(),
         labels::COMPONENT,
         labels::REGION,
-        change.found.pool.region,
+        request.observed.pool.region,
     );
-    let all = bounded(
+    let pod_list = call_api(
         "list worker pods",
         pods.list_metadata(&ListParams::default().labels(&labels)),
     )
     .await?;
     let mut busy = 0;
-    for pod in all {
+    for pod in pod_list {
         let name = pod.name_any();
-        let is_busy = change.busy.contains(&name) && pod.metadata.deletion_timestamp.is_none();
+        let is_busy = request.busy.contains(&name) && pod.metadata.deletion_timestamp.is_none();
         busy += u32::from(is_busy);
-        let wanted = is_busy.then_some(BUSY);
-        if pod.annotations().get(DELETION_COST).map(String::as_str) == wanted {
+        let desired_cost = is_busy.then_some(BUSY_DELETION_COST);
+        if pod.annotations().get(DELETION_COST_ANNOTATION).map(String::as_str) == desired_cost {
             continue;
         }
-        let patch = json!({ "metadata": { "annotations": { DELETION_COST: wanted } } });
-        let marked = bounded(
+        let patch = json!({ "metadata": { "annotations": { DELETION_COST_ANNOTATION: desired_cost } } });
+        let result = call_api(
             "set the deletion cost of a worker pod",
             pods.patch_metadata(&name, &PatchParams::default(), &Patch::Merge(patch)),
         )
         .await;
-        match marked {
+        match result {
             Err(error) if !is_not_found(&error) => return Err(error),
             _ => {}
         }

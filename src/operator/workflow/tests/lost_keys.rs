@@ -4,50 +4,50 @@
 use jiff::SignedDuration;
 use kube::ResourceExt;
 
-use super::super::lost_keys::word_of;
-use super::world::World;
-use super::{config_of, with_requests};
+use super::super::lost_keys::current_confirmation_code;
+use super::world::FakeCluster;
+use super::{workflow_config, cluster_with_requests};
 use domicile_api::conditions::{KEYS_PRESENT, READY, RECONCILING, STALLED, reasons};
 use domicile_api::labels;
 
 /// Returns a cluster with three open requests whose keys Secret was deleted.
-fn without_keys() -> World {
-    let mut world = with_requests(3);
-    world.seen.keys = None;
-    world.settle();
-    world
+fn cluster_without_keys() -> FakeCluster {
+    let mut cluster = cluster_with_requests(3);
+    cluster.observed.keys = None;
+    cluster.settle();
+    cluster
 }
 
-fn accept(world: &mut World, word: &str) {
-    let word = word.to_owned();
-    world.workflow(|w| {
+fn accept_loss(cluster: &mut FakeCluster, code: &str) {
+    let code = code.to_owned();
+    cluster.update_workflow(|w| {
         w.annotations_mut()
-            .insert(labels::ACCEPT_LOST_KEYS.into(), word);
+            .insert(labels::ACCEPT_LOST_KEYS.into(), code);
     });
 }
 
-fn is_answered(world: &World) -> bool {
-    let annotations = world.seen.workflow.annotations();
+fn is_confirmation_removed(cluster: &FakeCluster) -> bool {
+    let annotations = cluster.observed.workflow.annotations();
     !annotations.contains_key(labels::ACCEPT_LOST_KEYS)
 }
 
 /// Simulates the workers closing the unreadable requests.
-fn give_up(world: &mut World) {
-    world.ledger.open = 0;
-    world.ledger.epochs.clear();
-    world.run();
-    world.settle();
+fn close_unreadable_requests(cluster: &mut FakeCluster) {
+    cluster.ledger.open = 0;
+    cluster.ledger.epochs.clear();
+    cluster.tick();
+    cluster.settle();
 }
 
 #[test]
-fn lost_keys_are_told_and_never_replaced() {
-    let mut world = with_requests(3);
-    world.seen.keys = None;
-    let before = world.digest();
-    world.settle();
-    assert_eq!(world.digest(), before);
+fn reports_lost_keys_without_replacing_them() {
+    let mut cluster = cluster_with_requests(3);
+    cluster.observed.keys = None;
+    let before = cluster.snapshot();
+    cluster.settle();
+    assert_eq!(cluster.snapshot(), before);
     for kind in [STALLED, KEYS_PRESENT] {
-        let (_, reason, message) = world.condition(kind);
+        let (_, reason, message) = cluster.condition(kind);
         assert_eq!(reason, reasons::KEYS_LOST);
         assert!(
             message.contains("Secret consumers-rights-keys is missing"),
@@ -56,194 +56,194 @@ fn lost_keys_are_told_and_never_replaced() {
         assert!(message.contains("accept-lost-keys consumers"), "{message}");
     }
     // The keys are not replaced while the ledger is unreachable either.
-    world.answers = false;
-    world.run();
-    world.settle();
-    assert_eq!(world.digest(), before);
+    cluster.ledger_reachable = false;
+    cluster.tick();
+    cluster.settle();
+    assert_eq!(cluster.snapshot(), before);
 }
 
 #[test]
-fn a_person_decides_to_go_on_without() {
-    let mut world = without_keys();
-    world.now += SignedDuration::from_hours(1);
-    let word = word_of(&world.seen.workflow).unwrap();
-    assert_eq!(word, "KeysLost@2026-12-04T12:00:00Z");
-    accept(&mut world, &word);
+fn accepting_loss_replaces_keys_once() {
+    let mut cluster = cluster_without_keys();
+    cluster.now += SignedDuration::from_hours(1);
+    let code = current_confirmation_code(&cluster.observed.workflow).unwrap();
+    assert_eq!(code, "KeysLost@2026-12-04T12:00:00Z");
+    accept_loss(&mut cluster, &code);
     // The gateways still encrypt with the old keys, so they must stop first.
-    let plan = world.plan();
-    assert!(world.seen.keys.is_none() && world.has_gateways());
-    world.say(&plan);
-    let (status, _, message) = world.condition(RECONCILING);
+    let plan = cluster.plan();
+    assert!(cluster.observed.keys.is_none() && cluster.has_frontends());
+    cluster.write_status(&plan);
+    let (status, _, message) = cluster.condition(RECONCILING);
     assert_eq!(status, "True");
     assert!(
         message.contains("waiting for the gateways to stop"),
         "{message}"
     );
-    assert_eq!(world.condition(STALLED).0, "False");
-    world.settle();
-    assert!(is_answered(&world));
-    assert!(world.has_gateways(), "gateways accept requests again");
-    assert_eq!(config_of(&world).keys_lost_at, Some(world.now));
-    assert_eq!(world.condition(READY).0, "True");
-    let (status, _, message) = world.condition(KEYS_PRESENT);
+    assert_eq!(cluster.condition(STALLED).0, "False");
+    cluster.settle();
+    assert!(is_confirmation_removed(&cluster));
+    assert!(cluster.has_frontends(), "gateways accept requests again");
+    assert_eq!(workflow_config(&cluster).keys_lost_at, Some(cluster.now));
+    assert_eq!(cluster.condition(READY).0, "True");
+    let (status, _, message) = cluster.condition(KEYS_PRESENT);
     assert_eq!(status, "True");
     assert!(
         message.contains("before 2026-12-04T13:00:00Z were lost"),
         "{message}"
     );
     assert!(
-        world.told.iter().any(|t| t.contains(
+        cluster.events.iter().any(|t| t.contains(
             "open requests submitted before 2026-12-04T13:00:00Z end in the unreadable state"
         )),
         "{:?}",
-        world.told
+        cluster.events
     );
-    give_up(&mut world);
-    assert_eq!(world.steps(), [""; 0]);
+    close_unreadable_requests(&mut cluster);
+    assert_eq!(cluster.planned_steps(), [""; 0]);
 
     // The same confirmation code does not apply to a later loss.
-    world.now += SignedDuration::from_hours(1);
-    world.ledger.open = 1;
-    world.seen.keys = None;
-    world.run();
-    world.settle();
-    accept(&mut world, &word);
-    world.settle();
-    assert!(is_answered(&world) && world.seen.keys.is_none());
-    assert_eq!(world.condition(STALLED).1, reasons::KEYS_LOST);
+    cluster.now += SignedDuration::from_hours(1);
+    cluster.ledger.open = 1;
+    cluster.observed.keys = None;
+    cluster.tick();
+    cluster.settle();
+    accept_loss(&mut cluster, &code);
+    cluster.settle();
+    assert!(is_confirmation_removed(&cluster) && cluster.observed.keys.is_none());
+    assert_eq!(cluster.condition(STALLED).1, reasons::KEYS_LOST);
     assert!(
-        world
-            .told
+        cluster
+            .events
             .last()
             .unwrap()
             .contains("does not match the current key loss"),
         "{:?}",
-        world.told
+        cluster.events
     );
 }
 
 #[test]
-fn a_decision_waits_for_a_ledger_that_is_away_and_survives_the_operator() {
-    let mut world = without_keys();
-    let word = word_of(&world.seen.workflow).unwrap();
-    accept(&mut world, &word);
-    world.answers = false;
-    world.run();
-    world.settle();
-    assert!(!is_answered(&world) && world.seen.keys.is_none());
-    world.answers = true;
-    world.run();
+fn accepted_loss_waits_for_ledger_and_survives_operator_crash() {
+    let mut cluster = cluster_without_keys();
+    let code = current_confirmation_code(&cluster.observed.workflow).unwrap();
+    accept_loss(&mut cluster, &code);
+    cluster.ledger_reachable = false;
+    cluster.tick();
+    cluster.settle();
+    assert!(!is_confirmation_removed(&cluster) && cluster.observed.keys.is_none());
+    cluster.ledger_reachable = true;
+    cluster.tick();
     // If the operator crashes after any step, the restarted operator reaches the same state.
-    let mut passes = vec![world.clone()];
+    let mut checkpoints = vec![cluster.clone()];
     for _ in 0..4 {
-        let mut next = passes.last().unwrap().clone();
+        let mut next = checkpoints.last().unwrap().clone();
         for step in next.plan().steps {
-            next.execute(&step);
+            next.apply_step(&step);
         }
-        next.run();
-        passes.push(next);
+        next.tick();
+        checkpoints.push(next);
     }
-    for begun in passes {
-        for k in 0..=begun.plan().steps.len() {
-            let mut world = begun.clone();
-            for step in world.plan().steps.iter().take(k) {
-                world.execute(step);
+    for checkpoint in checkpoints {
+        for k in 0..=checkpoint.plan().steps.len() {
+            let mut cluster = checkpoint.clone();
+            for step in cluster.plan().steps.iter().take(k) {
+                cluster.apply_step(step);
             }
-            world.run();
-            world.settle();
-            assert!(is_answered(&world), "{k}");
-            assert!(world.seen.keys.as_ref().unwrap().lost_at.is_some());
-            let refused = world
-                .told
+            cluster.tick();
+            cluster.settle();
+            assert!(is_confirmation_removed(&cluster), "{k}");
+            assert!(cluster.observed.keys.as_ref().unwrap().lost_at.is_some());
+            let refused = cluster
+                .events
                 .iter()
                 .any(|t| t.contains("ignored the annotation"));
-            assert!(!refused, "{:?}", world.told);
+            assert!(!refused, "{:?}", cluster.events);
         }
     }
 }
 
 #[test]
-fn a_word_about_keys_that_are_there_is_taken_off() {
-    let mut world = with_requests(3);
-    accept(&mut world, "KeysLost@2026-12-04T12:00:00Z");
-    let before = world.seen.keys.clone();
-    world.settle();
-    assert!(is_answered(&world));
-    assert_eq!(world.seen.keys, before);
-    assert!(world.told.last().unwrap().contains("no key is missing"));
+fn removes_confirmation_when_no_key_is_lost() {
+    let mut cluster = cluster_with_requests(3);
+    accept_loss(&mut cluster, "KeysLost@2026-12-04T12:00:00Z");
+    let before = cluster.observed.keys.clone();
+    cluster.settle();
+    assert!(is_confirmation_removed(&cluster));
+    assert_eq!(cluster.observed.keys, before);
+    assert!(cluster.events.last().unwrap().contains("no key is missing"));
 }
 
 /// An older backup of the Secret was restored, which lacks some daily keys.
 #[test]
-fn keys_of_some_days_are_missed_while_the_rest_goes_on() {
-    let mut world = with_requests(3);
+fn reports_missing_daily_key_while_workflow_stays_ready() {
+    let mut cluster = cluster_with_requests(3);
     let day = |d: &str| d.parse().unwrap();
-    world.ledger.epochs = [day("2026-11-20"), day("2026-12-04")].into();
-    let keys = world.seen.keys.as_mut().unwrap();
+    cluster.ledger.epochs = [day("2026-11-20"), day("2026-12-04")].into();
+    let keys = cluster.observed.keys.as_mut().unwrap();
     keys.epochs = [day("2026-11-20")].into();
-    world.run();
-    world.settle();
+    cluster.tick();
+    cluster.settle();
     let today = day("2026-12-04");
-    let epochs = |world: &World| world.seen.keys.clone().unwrap().epochs;
+    let epochs = |cluster: &FakeCluster| cluster.observed.keys.clone().unwrap().epochs;
     assert!(
-        !epochs(&world).contains(&today),
+        !epochs(&cluster).contains(&today),
         "requests were encrypted with the lost key"
     );
     assert!(
-        epochs(&world).contains(&day("2026-12-05")),
+        epochs(&cluster).contains(&day("2026-12-05")),
         "new requests can be encrypted"
     );
-    assert_eq!(world.condition(READY).0, "True");
-    let (status, reason, message) = world.condition(KEYS_PRESENT);
+    assert_eq!(cluster.condition(READY).0, "True");
+    let (status, reason, message) = cluster.condition(KEYS_PRESENT);
     assert_eq!(
         (status.as_str(), reason.as_str()),
         ("False", reasons::KEYS_DAMAGED)
     );
     assert!(message.contains("encrypted with (2026-12-04)"), "{message}");
     // A restarted operator that has not read the ledger yet keeps the condition's transition time.
-    let word = word_of(&world.seen.workflow).unwrap();
-    let reading = std::mem::take(&mut world.seen.reading);
-    world.now += SignedDuration::from_mins(5);
-    let plan = world.plan();
-    world.say(&plan);
-    assert_eq!(word_of(&world.seen.workflow), Some(word.clone()));
-    world.seen.reading = reading;
+    let code = current_confirmation_code(&cluster.observed.workflow).unwrap();
+    let ledger_state = std::mem::take(&mut cluster.observed.ledger);
+    cluster.now += SignedDuration::from_mins(5);
+    let plan = cluster.plan();
+    cluster.write_status(&plan);
+    assert_eq!(current_confirmation_code(&cluster.observed.workflow), Some(code.clone()));
+    cluster.observed.ledger = ledger_state;
 
-    accept(&mut world, &word);
-    world.settle();
-    assert!(is_answered(&world) && epochs(&world).contains(&today));
+    accept_loss(&mut cluster, &code);
+    cluster.settle();
+    assert!(is_confirmation_removed(&cluster) && epochs(&cluster).contains(&today));
     assert!(
-        epochs(&world).contains(&day("2026-11-20")),
+        epochs(&cluster).contains(&day("2026-11-20")),
         "valid keys are kept"
     );
-    let config = config_of(&world);
+    let config = workflow_config(&cluster);
     assert_eq!(config.keys_lost_at, None);
-    assert_eq!(config.lost_days, [(today, world.now)].into());
-    assert_eq!(world.condition(KEYS_PRESENT).0, "True");
+    assert_eq!(config.lost_days, [(today, cluster.now)].into());
+    assert_eq!(cluster.condition(KEYS_PRESENT).0, "True");
 
     // Losing the replacement key of the same day is a new loss.
-    let keys = world.seen.keys.as_mut().unwrap();
+    let keys = cluster.observed.keys.as_mut().unwrap();
     keys.epochs.remove(&today);
-    world.run();
-    world.settle();
-    assert_eq!(world.condition(KEYS_PRESENT).1, reasons::KEYS_DAMAGED);
+    cluster.tick();
+    cluster.settle();
+    assert_eq!(cluster.condition(KEYS_PRESENT).1, reasons::KEYS_DAMAGED);
 }
 
 /// Losing the key of an earlier day does not affect requests encrypted with other keys.
 #[test]
-fn requests_of_other_days_are_not_given_up() {
-    let mut world = with_requests(3);
+fn accepting_loss_spares_requests_of_other_days() {
+    let mut cluster = cluster_with_requests(3);
     let day = |d: &str| d.parse().unwrap();
-    world.ledger.epochs = [day("2026-11-20"), day("2026-12-04")].into();
-    world.run();
-    world.settle();
-    let word = word_of(&world.seen.workflow).unwrap();
-    accept(&mut world, &word);
-    world.settle();
-    let config = config_of(&world);
+    cluster.ledger.epochs = [day("2026-11-20"), day("2026-12-04")].into();
+    cluster.tick();
+    cluster.settle();
+    let code = current_confirmation_code(&cluster.observed.workflow).unwrap();
+    accept_loss(&mut cluster, &code);
+    cluster.settle();
+    let config = workflow_config(&cluster);
     assert_eq!(config.keys_lost_at, None);
-    assert_eq!(config.lost_days, [(day("2026-11-20"), world.now)].into());
-    let (status, _, message) = world.condition(KEYS_PRESENT);
+    assert_eq!(config.lost_days, [(day("2026-11-20"), cluster.now)].into());
+    let (status, _, message) = cluster.condition(KEYS_PRESENT);
     assert_eq!(status, "True");
     assert!(
         message.contains("the daily keys for 2026-11-20 were lost"),
@@ -252,56 +252,56 @@ fn requests_of_other_days_are_not_given_up() {
 }
 
 #[test]
-fn damaged_keys_stop_everything_and_are_mended_by_a_persons_word() {
-    let mut world = with_requests(0);
-    let keys = world.seen.keys.as_mut().unwrap();
-    keys.hash = false;
+fn corrupt_keys_stall_workflow_until_loss_is_accepted() {
+    let mut cluster = cluster_with_requests(0);
+    let keys = cluster.observed.keys.as_mut().unwrap();
+    keys.has_hash_key = false;
     keys.damaged = ["hash".to_owned(), "epoch-2026-12-1".to_owned()].into();
-    world.settle();
-    let (_, reason, message) = world.condition(STALLED);
+    cluster.settle();
+    let (_, reason, message) = cluster.condition(STALLED);
     assert_eq!(reason, reasons::KEYS_LOST);
     assert!(
         message.contains("has no valid \"hash\" key and has corrupt keys (epoch-2026-12-1)"),
         "{message}"
     );
-    let word = word_of(&world.seen.workflow).unwrap();
-    accept(&mut world, &word);
-    world.settle();
-    assert_eq!(world.condition(READY).0, "True");
+    let code = current_confirmation_code(&cluster.observed.workflow).unwrap();
+    accept_loss(&mut cluster, &code);
+    cluster.settle();
+    assert_eq!(cluster.condition(READY).0, "True");
     // All open requests remain readable.
-    assert_eq!(config_of(&world).keys_lost_at, None);
+    assert_eq!(workflow_config(&cluster).keys_lost_at, None);
 }
 
 #[test]
-fn a_workflow_without_its_keys_is_not_deleted_over_open_requests() {
-    let mut world = without_keys();
-    world.deleted();
-    world.settle();
-    assert!(!world.seen.workflow.finalizers().is_empty());
-    let word = word_of(&world.seen.workflow).unwrap();
-    accept(&mut world, &word);
-    world.settle();
-    assert!(!world.seen.workflow.finalizers().is_empty());
-    give_up(&mut world);
+fn open_requests_block_deletion_even_if_keys_are_lost() {
+    let mut cluster = cluster_without_keys();
+    cluster.delete_workflow();
+    cluster.settle();
+    assert!(!cluster.observed.workflow.finalizers().is_empty());
+    let code = current_confirmation_code(&cluster.observed.workflow).unwrap();
+    accept_loss(&mut cluster, &code);
+    cluster.settle();
+    assert!(!cluster.observed.workflow.finalizers().is_empty());
+    close_unreadable_requests(&mut cluster);
     // The gateways stop first.
-    world.run();
-    world.settle();
-    assert!(world.seen.workflow.finalizers().is_empty());
+    cluster.tick();
+    cluster.settle();
+    assert!(cluster.observed.workflow.finalizers().is_empty());
 }
 
 /// This happens if the Secret was restored with `kubectl create secret`, for example.
 #[test]
-fn a_secret_without_its_labels_is_no_loss() {
-    let mut world = without_keys();
-    world.seen.keys_unlabelled = true;
-    world.settle();
+fn unlabeled_keys_secret_is_not_a_key_loss() {
+    let mut cluster = cluster_without_keys();
+    cluster.observed.keys_unlabeled = true;
+    cluster.settle();
     for kind in [STALLED, KEYS_PRESENT] {
-        let (_, reason, message) = world.condition(kind);
+        let (_, reason, message) = cluster.condition(kind);
         assert_eq!(reason, reasons::NAME_TAKEN);
         assert!(
             message.contains("domicile.dev/workflow=consumers"),
             "{message}"
         );
     }
-    assert_eq!(word_of(&world.seen.workflow), None);
+    assert_eq!(current_confirmation_code(&cluster.observed.workflow), None);
 }

@@ -4,90 +4,90 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use serde_json::json;
 
-use super::super::report::news;
-use super::super::tally::{Failing, Tally};
-use super::with_requests;
-use super::world::World;
+use super::super::report::warning_events;
+use super::super::tally::{TargetFailure, LedgerSummary};
+use super::cluster_with_requests;
+use super::world::FakeCluster;
 use domicile_api::conditions::{READY, REVIEWED, RULES_COMPLETE, STALLED, TARGETS_READY, reasons};
 use domicile_ledger::Counts;
 use domicile_ledger::model::{Finding, Weight};
 
-fn finds(world: &mut World, target: &str, weight: Weight, detail: &str) {
-    let finding = Finding::new(weight, detail);
-    world.ledger.findings.insert((target.to_owned(), finding));
+fn add_finding(cluster: &mut FakeCluster, target: &str, severity: Weight, detail: &str) {
+    let finding = Finding::new(severity, detail);
+    cluster.ledger.findings.insert((target.to_owned(), finding));
 }
 
-fn said(world: &mut World, kind: &str) -> (String, String, String) {
-    world.run();
-    world.settle();
-    world.condition(kind)
+fn settled_condition(cluster: &mut FakeCluster, kind: &str) -> (String, String, String) {
+    cluster.tick();
+    cluster.settle();
+    cluster.condition(kind)
 }
 
-fn conditions(world: &World) -> Vec<Condition> {
-    world.seen.workflow.status.clone().unwrap().conditions
+fn conditions(cluster: &FakeCluster) -> Vec<Condition> {
+    cluster.observed.workflow.status.clone().unwrap().conditions
 }
 
-const NOT_NULL: &str = "invoice.name is NOT NULL: give it a value in clearWith";
+const NOT_NULL_FINDING: &str = "invoice.name is NOT NULL: give it a value in clearWith";
 
 #[test]
-fn rules_that_cannot_work_are_told_before_the_first_request_and_forgotten_when_mended() {
-    let mut world = with_requests(0);
-    assert_eq!(said(&mut world, TARGETS_READY).0, "True");
-    finds(&mut world, "accounts", Weight::Fails, NOT_NULL);
-    let (status, reason, message) = said(&mut world, TARGETS_READY);
+fn reports_broken_rules_before_first_request_until_fixed() {
+    let mut cluster = cluster_with_requests(0);
+    assert_eq!(settled_condition(&mut cluster, TARGETS_READY).0, "True");
+    add_finding(&mut cluster, "accounts", Weight::Fails, NOT_NULL_FINDING);
+    let (status, reason, message) = settled_condition(&mut cluster, TARGETS_READY);
     assert_eq!(
         (status.as_str(), reason.as_str()),
         ("False", reasons::TARGET_NOT_READY)
     );
-    assert_eq!(message, format!("target accounts: {NOT_NULL}"));
-    assert_eq!(world.condition(READY).0, "True", "the other targets are still processed");
-    assert_eq!(world.condition(STALLED).0, "False");
+    assert_eq!(message, format!("target accounts: {NOT_NULL_FINDING}"));
+    assert_eq!(cluster.condition(READY).0, "True", "the other targets are still processed");
+    assert_eq!(cluster.condition(STALLED).0, "False");
     // When requests fail for the same cause, it is not reported twice.
-    world.ledger.refusing = vec![Failing {
+    cluster.ledger.partially_failing = vec![TargetFailure {
         target: "accounts".into(),
         reason: "refused".into(),
-        detail: NOT_NULL.into(),
+        detail: NOT_NULL_FINDING.into(),
     }];
     assert_eq!(
-        said(&mut world, TARGETS_READY).2,
+        settled_condition(&mut cluster, TARGETS_READY).2,
         format!(
-            "target accounts is failing for some privacy requests: {NOT_NULL} (error category: refused)"
+            "target accounts is failing for some privacy requests: {NOT_NULL_FINDING} (error category: refused)"
         )
     );
-    world.ledger.refusing.clear();
-    world.ledger.findings.clear();
-    assert_eq!(said(&mut world, TARGETS_READY).0, "True");
+    cluster.ledger.partially_failing.clear();
+    cluster.ledger.findings.clear();
+    assert_eq!(settled_condition(&mut cluster, TARGETS_READY).0, "True");
     // Without credentials, the workers' finding would only repeat that they are missing.
-    finds(&mut world, "sessions", Weight::Fails, "no credentials");
-    world.seen.named_secrets.insert("sessions".into(), None);
-    let message = said(&mut world, TARGETS_READY).2;
+    add_finding(&mut cluster, "sessions", Weight::Fails, "no credentials");
+    cluster.observed.referenced_secrets.insert("sessions".into(), None);
+    let message = settled_condition(&mut cluster, TARGETS_READY).2;
     assert!(!message.contains("no credentials"), "{message}");
 }
 
 #[test]
-fn what_rules_leave_out_is_a_condition_of_its_own_and_advice_makes_nothing_false() {
-    let mut world = with_requests(0);
-    finds(
-        &mut world,
+fn omissions_make_rules_incomplete_but_advice_does_not() {
+    let mut cluster = cluster_with_requests(0);
+    add_finding(
+        &mut cluster,
         "accounts",
         Weight::Advice,
         "customer needs an index",
     );
-    let (status, _, message) = said(&mut world, RULES_COMPLETE);
+    let (status, _, message) = settled_condition(&mut cluster, RULES_COMPLETE);
     assert_eq!(status, "True");
     assert!(
         message.ends_with("Recommendation for target accounts: customer needs an index"),
         "{message}"
     );
-    finds(
-        &mut world,
+    add_finding(
+        &mut cluster,
         "accounts",
         Weight::LeavesOut,
         "materialized view letters",
     );
     // A finding for a removed target, which the workers clear only later.
-    finds(&mut world, "former", Weight::LeavesOut, "something");
-    let (status, reason, message) = said(&mut world, RULES_COMPLETE);
+    add_finding(&mut cluster, "former", Weight::LeavesOut, "something");
+    let (status, reason, message) = settled_condition(&mut cluster, RULES_COMPLETE);
     assert_eq!(
         (status.as_str(), reason.as_str()),
         ("False", reasons::RULES_LEAVE_OUT)
@@ -98,41 +98,41 @@ fn what_rules_leave_out_is_a_condition_of_its_own_and_advice_makes_nothing_false
         ),
         "{message}"
     );
-    assert_eq!(world.condition(TARGETS_READY).0, "True", "an omission is not a target issue");
+    assert_eq!(cluster.condition(TARGETS_READY).0, "True", "an omission is not a target issue");
     for n in 0..20 {
-        finds(
-            &mut world,
+        add_finding(
+            &mut cluster,
             "accounts",
             Weight::LeavesOut,
             &format!("view {n:02}"),
         );
     }
-    let message = said(&mut world, RULES_COMPLETE).2;
+    let message = settled_condition(&mut cluster, RULES_COMPLETE).2;
     let rest = "view 06; and 13 more (`kubectl domicile requests WORKFLOW` lists all findings). Privacy requests";
     assert!(message.contains(rest), "{message}");
 }
 
 #[test]
-fn a_deferred_finding_is_reported_without_claiming_that_requests_wait() {
-    let mut world = with_requests(0);
+fn reports_deferred_finding_without_claiming_that_requests_wait() {
+    let mut cluster = cluster_with_requests(0);
     let finding = Finding::new(Weight::LeavesOut, "its rows remain").about("comments");
-    world
+    cluster
         .ledger
         .findings
         .insert(("accounts".into(), finding.deferrable()));
-    let (status, _, message) = said(&mut world, RULES_COMPLETE);
+    let (status, _, message) = settled_condition(&mut cluster, RULES_COMPLETE);
     assert_eq!(status, "False");
     assert!(
         message.starts_with("target accounts, omission `comments`: its rows remain. These omissions were first detected after an upgrade"),
         "{message}"
     );
-    finds(
-        &mut world,
+    add_finding(
+        &mut cluster,
         "accounts",
         Weight::LeavesOut,
         "materialized view letters",
     );
-    let message = said(&mut world, RULES_COMPLETE).2;
+    let message = settled_condition(&mut cluster, RULES_COMPLETE).2;
     assert!(
         message.contains("Privacy requests stay open until"),
         "{message}"
@@ -140,23 +140,23 @@ fn a_deferred_finding_is_reported_without_claiming_that_requests_wait() {
 }
 
 #[test]
-fn what_somebody_has_accepted_makes_nothing_false_and_what_isnt_found_is_told() {
-    let mut world = with_requests(0);
+fn honors_accepted_omissions_and_reports_unmatched_ones() {
+    let mut cluster = cluster_with_requests(0);
     let history = Finding::new(Weight::LeavesOut, "trigger note fills it: list it");
     let history = history.about("audit.orders_history");
-    world
+    cluster
         .ledger
         .findings
         .insert(("accounts".into(), history.clone()));
-    let accept = |world: &mut World, omission: &str| {
+    let accept = |cluster: &mut FakeCluster, omission: &str| {
         let accepted =
             json!([{ "target": "accounts", "omission": omission, "reason": "NobodyInIt" }]);
-        world.workflow(|w| {
+        cluster.update_workflow(|w| {
             w.spec.accepted_omissions = serde_json::from_value(accepted).unwrap();
         });
     };
-    accept(&mut world, "orders_history");
-    let (status, _, message) = said(&mut world, RULES_COMPLETE);
+    accept(&mut cluster, "orders_history");
+    let (status, _, message) = settled_condition(&mut cluster, RULES_COMPLETE);
     assert_eq!(status, "False");
     assert!(
         message
@@ -166,8 +166,8 @@ fn what_somebody_has_accepted_makes_nothing_false_and_what_isnt_found_is_told() 
     );
     // An omission can be accepted by its name or by its message, which predates names.
     for omission in ["audit.orders_history", &history.detail] {
-        accept(&mut world, omission);
-        let (status, _, message) = said(&mut world, RULES_COMPLETE);
+        accept(&mut cluster, omission);
+        let (status, _, message) = settled_condition(&mut cluster, RULES_COMPLETE);
         assert_eq!(status, "True", "{message}");
         assert!(
             message.ends_with("in target accounts (reason: NobodyInIt)"),
@@ -175,14 +175,14 @@ fn what_somebody_has_accepted_makes_nothing_false_and_what_isnt_found_is_told() 
         );
     }
     // An acceptance does not apply to other targets.
-    finds(&mut world, "sessions", Weight::LeavesOut, &history.detail);
-    assert_eq!(said(&mut world, RULES_COMPLETE).0, "False");
+    add_finding(&mut cluster, "sessions", Weight::LeavesOut, &history.detail);
+    assert_eq!(settled_condition(&mut cluster, RULES_COMPLETE).0, "False");
 }
 
 #[test]
-fn an_acceptance_that_quotes_the_legacy_text_keeps_rules_complete_true() {
+fn acceptance_that_quotes_legacy_text_keeps_rules_complete() {
     const LEGACY: &str = "trigger note fills it: list it";
-    let mut world = with_requests(0);
+    let mut cluster = cluster_with_requests(0);
     // The finding arrives as JSON, as it does from the ledger.
     let counts = json!({
         "at": "2027-01-01T00:00:00Z", "epochs": [], "requests": [], "steps": [],
@@ -192,16 +192,16 @@ fn an_acceptance_that_quotes_the_legacy_text_keeps_rules_complete_true() {
         }],
     });
     let counts: Counts = serde_json::from_value(counts).unwrap();
-    world.ledger.findings = Tally::from(&counts).findings;
-    let (status, _, message) = said(&mut world, RULES_COMPLETE);
+    cluster.ledger.findings = LedgerSummary::from(&counts).findings;
+    let (status, _, message) = settled_condition(&mut cluster, RULES_COMPLETE);
     assert_eq!(status, "False");
     assert!(!message.contains(LEGACY), "{message}");
 
     let accepted = json!([{ "target": "accounts", "omission": LEGACY, "reason": "NobodyInIt" }]);
-    world.workflow(|w| {
+    cluster.update_workflow(|w| {
         w.spec.accepted_omissions = serde_json::from_value(accepted).unwrap();
     });
-    let (status, _, message) = said(&mut world, RULES_COMPLETE);
+    let (status, _, message) = settled_condition(&mut cluster, RULES_COMPLETE);
     assert_eq!(status, "True", "{message}");
     assert_eq!(
         message,
@@ -212,14 +212,14 @@ fn an_acceptance_that_quotes_the_legacy_text_keeps_rules_complete_true() {
 }
 
 #[test]
-fn a_target_that_refuses_some_people_is_told_with_the_cause() {
-    let mut world = with_requests(2);
-    world.ledger.refusing = vec![Failing {
+fn reports_partially_failing_target_with_cause() {
+    let mut cluster = cluster_with_requests(2);
+    cluster.ledger.partially_failing = vec![TargetFailure {
         target: "accounts".into(),
         reason: "refused".into(),
         detail: "loan refers to patron: list it".into(),
     }];
-    let (status, reason, message) = said(&mut world, TARGETS_READY);
+    let (status, reason, message) = settled_condition(&mut cluster, TARGETS_READY);
     assert_eq!(
         (status.as_str(), reason.as_str(), message.as_str()),
         (
@@ -231,10 +231,10 @@ fn a_target_that_refuses_some_people_is_told_with_the_cause() {
 }
 
 #[test]
-fn requests_that_wait_for_a_retired_target_are_told_with_the_way_out() {
-    let mut world = with_requests(2);
-    world.ledger.retired = ["oldcache".to_owned()].into();
-    let (status, reason, message) = said(&mut world, TARGETS_READY);
+fn reports_requests_waiting_for_removed_target_with_remedy() {
+    let mut cluster = cluster_with_requests(2);
+    cluster.ledger.retired = ["oldcache".to_owned()].into();
+    let (status, reason, message) = settled_condition(&mut cluster, TARGETS_READY);
     assert_eq!(
         (status.as_str(), reason.as_str()),
         ("False", reasons::TARGET_RETIRED)
@@ -243,11 +243,11 @@ fn requests_that_wait_for_a_retired_target_are_told_with_the_way_out() {
 }
 
 #[test]
-fn requests_in_review_wait_for_a_person_who_is_told() {
-    let mut world = with_requests(2);
-    assert_eq!(said(&mut world, REVIEWED).0, "True");
-    world.ledger.in_review = true;
-    let (status, reason, _) = said(&mut world, REVIEWED);
+fn reports_requests_awaiting_manual_review() {
+    let mut cluster = cluster_with_requests(2);
+    assert_eq!(settled_condition(&mut cluster, REVIEWED).0, "True");
+    cluster.ledger.in_review = true;
+    let (status, reason, _) = settled_condition(&mut cluster, REVIEWED);
     assert_eq!(
         (status.as_str(), reason.as_str()),
         ("False", reasons::IN_REVIEW)
@@ -255,23 +255,23 @@ fn requests_in_review_wait_for_a_person_who_is_told() {
 }
 
 #[test]
-fn an_event_tells_a_reason_when_it_appears_and_only_then() {
-    let mut world = with_requests(0);
-    said(&mut world, READY);
-    let before = conditions(&world);
-    assert!(news(&[], &before).is_empty(), "a healthy workflow emits no warning");
-    finds(&mut world, "accounts", Weight::Fails, NOT_NULL);
-    said(&mut world, READY);
-    let after = conditions(&world);
-    let told = news(&before, &after);
-    assert_eq!(told.len(), 1);
-    assert_eq!(told[0].reason, reasons::TARGET_NOT_READY);
-    assert!(told[0].note.as_ref().unwrap().contains(NOT_NULL));
-    assert!(news(&after, &after).is_empty());
-    assert!(news(&after, &before).is_empty());
+fn emits_warning_event_only_when_reason_first_appears() {
+    let mut cluster = cluster_with_requests(0);
+    settled_condition(&mut cluster, READY);
+    let before = conditions(&cluster);
+    assert!(warning_events(&[], &before).is_empty(), "a healthy workflow emits no warning");
+    add_finding(&mut cluster, "accounts", Weight::Fails, NOT_NULL_FINDING);
+    settled_condition(&mut cluster, READY);
+    let after = conditions(&cluster);
+    let events = warning_events(&before, &after);
+    assert_eq!(events.len(), 1);
+    assert_eq!(events[0].reason, reasons::TARGET_NOT_READY);
+    assert!(events[0].note.as_ref().unwrap().contains(NOT_NULL_FINDING));
+    assert!(warning_events(&after, &after).is_empty());
+    assert!(warning_events(&after, &before).is_empty());
     // A message that `Ready` reports already has its own event.
-    world.seen.named_secrets.insert("sessions".into(), None);
-    world.ledger.findings.clear();
-    said(&mut world, READY);
-    assert!(news(&after, &conditions(&world)).is_empty());
+    cluster.observed.referenced_secrets.insert("sessions".into(), None);
+    cluster.ledger.findings.clear();
+    settled_condition(&mut cluster, READY);
+    assert!(warning_events(&after, &conditions(&cluster)).is_empty());
 }

@@ -4,67 +4,67 @@ use std::collections::HashMap;
 
 use super::*;
 use crate::workflow::scaling::known_workflows::{
-    ExplainedStanding, PoolStanding, WorkflowStanding,
+    ScalingReport, PoolScalingState, WorkflowScalingState,
 };
-use crate::workflow::scaling::scale::Scaled;
+use crate::workflow::scaling::scale::ScaleOutcome;
 use domicile_rules::scaling::{Binding, Doubt, Late, Outlook, Pool, Reason, WantedWorkers};
 
-fn decided(workers: u32, scaled: Scaled) -> ExplainedStanding {
-    let pool = PoolStanding {
-        found: Pool {
+fn scaling_report(workers: u32, outcome: ScaleOutcome) -> ScalingReport {
+    let pool = PoolScalingState {
+        observed: Pool {
             region: "us-west".into(),
             ..Pool::default()
         },
-        wish: WantedWorkers {
+        desired: WantedWorkers {
             region: "us-west".into(),
             workers,
             needed: Some(workers),
             reason: Reason::Work(Binding::Nothing),
         },
-        scaled,
+        outcome,
     };
-    ExplainedStanding {
-        standing: WorkflowStanding {
+    ScalingReport {
+        state: WorkflowScalingState {
             pools: vec![pool],
-            outlook: Some(Outlook::default()),
-            doubt: None,
+            forecast: Some(Outlook::default()),
+            backlog_error: None,
         },
         reasons: HashMap::from([("us-west".to_owned(), "since".to_owned())]),
     }
 }
 
-fn say(world: &mut World, change: impl FnOnce(&mut ExplainedStanding)) {
-    let mut told = decided(5, Scaled::AsDecided);
-    change(&mut told);
-    world.seen.workers = Some(told);
-    world.settle();
+fn set_scaling_report(cluster: &mut FakeCluster, change: impl FnOnce(&mut ScalingReport)) {
+    let mut report = scaling_report(5, ScaleOutcome::Applied);
+    change(&mut report);
+    cluster.observed.scaling = Some(report);
+    cluster.settle();
 }
 
 /// Returns `spec.replicas` of the us-west worker Deployment.
-fn west(world: &mut World) -> &mut Value {
+fn west_replicas(cluster: &mut FakeCluster) -> &mut Value {
     let name = names::worker("consumers", "us-west");
-    let found = world.seen.children.get_mut(&(ChildKind::Deployment, name));
-    &mut found.unwrap().data["spec"]["replicas"]
+    let deployment = cluster.observed.children.get_mut(&(ChildKind::Deployment, name));
+    &mut deployment.unwrap().data["spec"]["replicas"]
 }
 
 #[test]
-fn a_pool_begins_with_its_least_and_passes_leave_its_number_alone() {
-    let mut world = settled();
-    assert_eq!(*west(&mut world), 2);
-    *west(&mut world) = json!(7);
+fn pool_starts_at_min_and_reconcile_keeps_its_replicas() {
+    let mut cluster = settled_cluster();
+    assert_eq!(*west_replicas(&mut cluster), 2);
+    *west_replicas(&mut cluster) = json!(7);
     // Change another field of the Deployment.
-    world.workflow(|w| w.spec.workers.priority_class_name = Some("high".into()));
-    world.settle();
-    assert_eq!(*west(&mut world), 7);
+    cluster.update_workflow(|w| w.spec.workers.priority_class_name = Some("high".into()));
+    cluster.settle();
+    assert_eq!(*west_replicas(&mut cluster), 7);
 }
 
 #[test]
-fn the_status_says_how_many_there_should_be_and_why() {
-    let mut world = settled();
-    say(&mut world, |_| {});
-    assert_eq!(world.condition(conditions::SCALED).0, "True");
-    assert_eq!(world.condition(conditions::DEADLINES_FEASIBLE).0, "True");
-    let status = world.seen.workflow.status.clone().unwrap();
+fn status_reports_desired_workers_and_reason() {
+    let mut cluster = settled_cluster();
+    set_scaling_report(&mut cluster, |_| {});
+    assert_eq!(cluster.condition(conditions::SCALED).0, "True");
+    assert_eq!(cluster.condition(conditions::DEADLINES_FEASIBLE).0, "True");
+    let status = cluster.observed.workflow.status.clone().unwrap();
     let west = status.pools.iter().find(|p| p.region == "us-west").unwrap();
     assert_eq!(
         (west.desired, west.reason.as_deref()),
@@ -73,30 +73,30 @@ fn the_status_says_how_many_there_should_be_and_why() {
 }
 
 #[test]
-fn a_number_that_somebody_else_sets_is_told_until_a_person_gives_it_back() {
-    let mut world = settled();
-    let autoscaler = Scaled::SetBy("kube-controller-manager".into());
-    say(&mut world, |t| *t = decided(5, autoscaler.clone()));
-    let (status, reason, words) = world.condition(conditions::SCALED);
+fn reports_external_scaling_until_operator_takes_over() {
+    let mut cluster = settled_cluster();
+    let autoscaler = ScaleOutcome::ManagedBy("kube-controller-manager".into());
+    set_scaling_report(&mut cluster, |t| *t = scaling_report(5, autoscaler.clone()));
+    let (status, reason, message) = cluster.condition(conditions::SCALED);
     assert_eq!((&*status, &*reason), ("False", reasons::SET_ELSEWHERE));
-    assert!(words.contains("an autoscaler controls") && words.contains(labels::TAKE_REPLICAS));
-    world.workflow(|w| {
+    assert!(message.contains("an autoscaler controls") && message.contains(labels::TAKE_REPLICAS));
+    cluster.update_workflow(|w| {
         w.annotations_mut()
             .insert(labels::TAKE_REPLICAS.into(), "us-west".into());
     });
-    world.settle();
-    let asked = |w: &World| {
-        let annotations = w.seen.workflow.annotations();
+    cluster.settle();
+    let has_annotation = |w: &FakeCluster| {
+        let annotations = w.observed.workflow.annotations();
         annotations.contains_key(labels::TAKE_REPLICAS)
     };
-    assert!(asked(&world), "the takeover is not complete yet");
-    say(&mut world, |_| {});
-    assert!(!asked(&world));
+    assert!(has_annotation(&cluster), "the takeover is not complete yet");
+    set_scaling_report(&mut cluster, |_| {});
+    assert!(!has_annotation(&cluster));
 }
 
 #[test]
-fn late_requests_are_told_with_what_helps() {
-    let mut world = settled();
+fn reports_projected_late_requests_with_remedy() {
+    let mut cluster = settled_cluster();
     let late = |steps, more_until| Outlook {
         late: Late {
             steps,
@@ -106,96 +106,96 @@ fn late_requests_are_told_with_what_helps() {
         target: Some("accounts".into()),
         ..Outlook::default()
     };
-    say(&mut world, |t| {
-        t.standing.outlook = Some(late(30, Some(1_800_000_000.0)));
+    set_scaling_report(&mut cluster, |t| {
+        t.state.forecast = Some(late(30, Some(1_800_000_000.0)));
     });
-    let (status, reason, words) = world.condition(conditions::DEADLINES_FEASIBLE);
+    let (status, reason, message) = cluster.condition(conditions::DEADLINES_FEASIBLE);
     assert_eq!((&*status, &*reason), ("False", reasons::TOO_FEW_WORKERS));
     assert!(
-        words.contains("raise max") && words.contains("2027-01-15"),
-        "{words}"
+        message.contains("raise max") && message.contains("2027-01-15"),
+        "{message}"
     );
-    let backlog = world.seen.workflow.status.clone().unwrap().backlog;
+    let backlog = cluster.observed.workflow.status.clone().unwrap().backlog;
     assert_eq!(backlog.unwrap().projected_late, 30);
-    say(&mut world, |t| t.standing.outlook = Some(late(3, None)));
-    let (_, _, words) = world.condition(conditions::DEADLINES_FEASIBLE);
-    assert!(words.contains("extend"), "{words}");
+    set_scaling_report(&mut cluster, |t| t.state.forecast = Some(late(3, None)));
+    let (_, _, message) = cluster.condition(conditions::DEADLINES_FEASIBLE);
+    assert!(message.contains("extend"), "{message}");
     // An overdue request does not hide the forecast.
-    world.ledger.overdue = 1;
-    say(&mut world, |t| t.standing.outlook = Some(late(3, None)));
-    let (_, reason, words) = world.condition(conditions::DEADLINES_FEASIBLE);
+    cluster.ledger.overdue = 1;
+    set_scaling_report(&mut cluster, |t| t.state.forecast = Some(late(3, None)));
+    let (_, reason, message) = cluster.condition(conditions::DEADLINES_FEASIBLE);
     assert_eq!(reason, reasons::TOO_FEW_WORKERS);
     assert!(
-        words.contains("are past") && words.contains("others will miss"),
-        "{words}"
+        message.contains("are past") && message.contains("others will miss"),
+        "{message}"
     );
-    let backlog = world.seen.workflow.status.clone().unwrap().backlog;
+    let backlog = cluster.observed.workflow.status.clone().unwrap().backlog;
     assert_eq!(backlog.unwrap().projected_late, 4);
     // More workers do not help if the target is failing.
-    say(&mut world, |t| {
-        t.standing.outlook = Some(Outlook {
+    set_scaling_report(&mut cluster, |t| {
+        t.state.forecast = Some(Outlook {
             held_up: true,
             ..late(3, None)
         });
     });
-    let (_, reason, _) = world.condition(conditions::DEADLINES_FEASIBLE);
+    let (_, reason, _) = cluster.condition(conditions::DEADLINES_FEASIBLE);
     assert_eq!(reason, reasons::TARGET_FAILS);
 }
 
 #[test]
-fn one_region_is_given_back_while_another_is_kept() {
-    let mut world = settled();
-    let two = |west: Scaled| {
-        let mut told = decided(5, west);
-        let mut east = decided(1, Scaled::SetBy("kubectl".into()));
-        east.standing.pools[0].wish.region = "us-east".into();
-        told.standing.pools.append(&mut east.standing.pools);
-        told
+fn takes_over_one_region_while_another_stays_external() {
+    let mut cluster = settled_cluster();
+    let two_pools = |west: ScaleOutcome| {
+        let mut report = scaling_report(5, west);
+        let mut east = scaling_report(1, ScaleOutcome::ManagedBy("kubectl".into()));
+        east.state.pools[0].desired.region = "us-east".into();
+        report.state.pools.append(&mut east.state.pools);
+        report
     };
-    world.workflow(|w| {
+    cluster.update_workflow(|w| {
         w.annotations_mut()
             .insert(labels::TAKE_REPLICAS.into(), "us-west".into());
     });
-    let asked = |w: &World| {
-        let annotations = w.seen.workflow.annotations();
+    let has_annotation = |w: &FakeCluster| {
+        let annotations = w.observed.workflow.annotations();
         annotations.contains_key(labels::TAKE_REPLICAS)
     };
-    say(&mut world, |t| *t = two(Scaled::OnlyReported));
-    assert!(asked(&world), "the takeover was not applied");
-    say(&mut world, |t| *t = two(Scaled::AsDecided));
-    assert!(!asked(&world));
+    set_scaling_report(&mut cluster, |t| *t = two_pools(ScaleOutcome::RecommendOnly));
+    assert!(has_annotation(&cluster), "the takeover was not applied");
+    set_scaling_report(&mut cluster, |t| *t = two_pools(ScaleOutcome::Applied));
+    assert!(!has_annotation(&cluster));
 }
 
 #[test]
-fn too_few_connections_are_told_with_what_helps() {
-    let mut world = settled();
-    say(&mut world, |t| {
-        t.standing.pools[0].wish.reason = Reason::Connections(Binding::Nothing);
+fn reports_connection_shortage_with_remedy() {
+    let mut cluster = settled_cluster();
+    set_scaling_report(&mut cluster, |t| {
+        t.state.pools[0].desired.reason = Reason::Connections(Binding::Nothing);
     });
-    let (status, reason, words) = world.condition(conditions::SCALED);
+    let (status, reason, message) = cluster.condition(conditions::SCALED);
     assert_eq!((&*status, &*reason), ("False", reasons::NO_CONNECTIONS));
-    assert!(words.contains("max_connections") && words.contains("us-west"));
+    assert!(message.contains("max_connections") && message.contains("us-west"));
 }
 
 #[test]
-fn what_was_said_of_a_pool_stays_while_nothing_is_decided() {
-    let mut world = settled();
-    say(&mut world, |_| {});
-    world.seen.workers = None;
-    world.settle();
-    let status = world.seen.workflow.status.clone().unwrap();
+fn keeps_desired_count_without_scaling_decision() {
+    let mut cluster = settled_cluster();
+    set_scaling_report(&mut cluster, |_| {});
+    cluster.observed.scaling = None;
+    cluster.settle();
+    let status = cluster.observed.workflow.status.clone().unwrap();
     let west = status.pools.iter().find(|p| p.region == "us-west").unwrap();
     assert_eq!((west.desired, west.needed), (Some(5), None));
 }
 
 #[test]
-fn what_is_due_may_be_unknown_though_the_ledger_answers() {
-    let mut world = settled();
-    say(&mut world, |t| {
-        t.standing.doubt = Some(Doubt::Stale);
-        t.standing.outlook = None;
+fn reports_unknown_demand_although_ledger_is_reachable() {
+    let mut cluster = settled_cluster();
+    set_scaling_report(&mut cluster, |t| {
+        t.state.backlog_error = Some(Doubt::Stale);
+        t.state.forecast = None;
     });
-    let (status, reason, _) = world.condition(conditions::BACKLOG_KNOWN);
+    let (status, reason, _) = cluster.condition(conditions::BACKLOG_KNOWN);
     assert_eq!((&*status, &*reason), ("False", reasons::DEMAND_UNKNOWN));
-    assert_eq!(world.condition(conditions::DEADLINES_FEASIBLE).0, "Unknown");
+    assert_eq!(cluster.condition(conditions::DEADLINES_FEASIBLE).0, "Unknown");
 }

@@ -10,12 +10,12 @@ use std::sync::Arc;
 
 use super::super::build::{DESK, GATEWAY};
 use super::super::child_kinds::ChildKind;
-use super::super::observe::{Binding, Observed, Signers};
+use super::super::observe::{ObservedBinding, ObservedState, StoreCa};
 use super::super::plan::{Plan, plan};
-use super::super::step::{Asker, Object, Step};
-use super::super::tally::{Tally, TallyReading};
+use super::super::step::{Frontend, ObjectKind, Step};
+use super::super::tally::{LedgerSummary, LedgerState};
 use super::super::{keys, report};
-use crate::common::certificates::{Authorities, CertificateFacts, KnownAuthority};
+use crate::common::certificates::{CaSet, CertificateInfo, CaInfo};
 use crate::common::selectors;
 use crate::common::settings::Settings;
 use domicile_api::names::rights as names;
@@ -32,7 +32,7 @@ fn settings() -> Settings {
 }
 
 /// Returns the initial simulated time.
-pub(super) fn begin() -> Timestamp {
+pub(super) fn start_time() -> Timestamp {
     "2026-12-04T12:00:00Z".parse().unwrap()
 }
 
@@ -119,35 +119,35 @@ pub(super) fn spec(pools: &[(&str, i32)]) -> Value {
     })
 }
 
-pub(super) fn signers() -> Signers {
-    let active = KnownAuthority {
+pub(super) fn store_ca() -> StoreCa {
+    let active = CaInfo {
         id: "ca-1".into(),
         not_after: Timestamp::UNIX_EPOCH + SignedDuration::from_hours(24 * 3650),
     };
-    Signers {
-        known: Authorities {
+    StoreCa {
+        info: CaSet {
             active,
             next: None,
             old: vec![],
             switch_after: None,
-            bundle: "b-1".into(),
+            bundle_fingerprint: "b-1".into(),
         },
         bundle: "PEM 1".into(),
     }
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct World {
-    pub(super) seen: Observed,
-    uids: u32,
+pub(super) struct FakeCluster {
+    pub(super) observed: ObservedState,
+    uid_counter: u32,
     pub(super) now: Timestamp,
-    pub(super) told: Vec<String>,
+    pub(super) events: Vec<String>,
     /// The summary that a read of the ledger returns.
-    pub(super) ledger: Tally,
-    pub(super) answers: bool,
+    pub(super) ledger: LedgerSummary,
+    pub(super) ledger_reachable: bool,
 }
 
-impl World {
+impl FakeCluster {
     pub(super) fn new(pools: &[(&str, i32)]) -> Self {
         let mut workflow =
             RightsWorkflow::new("consumers", serde_json::from_value(spec(pools)).unwrap());
@@ -156,12 +156,12 @@ impl World {
         workflow.metadata.generation = Some(1);
         let stores = [store("main", &["us-west", "us-east"])];
         Self {
-            seen: Observed {
+            observed: ObservedState {
                 workflow: Arc::new(workflow),
                 namespace_labels: BTreeMap::new(),
-                namespace_ending: false,
+                namespace_terminating: false,
                 policy: Some(policy(&["us-west", "us-east"], &["us-west", "us-east"])),
-                ceiling: None,
+                namespace_policy: None,
                 regions: ["eu-central", "us-east", "us-west"].map(region).into(),
                 nodes: vec![
                     node("c1", "eu-central"),
@@ -169,121 +169,121 @@ impl World {
                     node("w1", "us-west"),
                 ],
                 stores: stores.map(|s| (s.name_any(), Arc::new(s))).into(),
-                authorities: [("main".to_owned(), signers())].into(),
+                store_cas: [("main".to_owned(), store_ca())].into(),
                 pods: vec![],
                 children: BTreeMap::new(),
                 keys: None,
-                keys_unlabelled: false,
+                keys_unlabeled: false,
                 certificates: BTreeMap::new(),
                 secrets: BTreeMap::new(),
-                binding: None,
+                gateway_binding: None,
                 desk_binding: None,
                 cookie_keys: None,
-                named_secrets: [("sessions".to_owned(), Some(["address".to_owned()].into()))]
+                referenced_secrets: [("sessions".to_owned(), Some(["address".to_owned()].into()))]
                     .into(),
-                reading: TallyReading::Never,
-                workers: None,
+                ledger: LedgerState::Unread,
+                scaling: None,
             },
-            uids: 0,
-            now: begin(),
-            told: vec![],
-            ledger: Tally {
+            uid_counter: 0,
+            now: start_time(),
+            events: vec![],
+            ledger: LedgerSummary {
                 empty: true,
-                ..Tally::default()
+                ..LedgerSummary::default()
             },
-            answers: true,
+            ledger_reachable: true,
         }
     }
 
     pub(super) fn plan(&self) -> Plan {
-        plan(&self.seen, &settings(), self.now)
+        plan(&self.observed, &settings(), self.now)
     }
 
-    fn uid(&mut self) -> String {
-        self.uids += 1;
-        format!("uid-{}", self.uids)
+    fn next_uid(&mut self) -> String {
+        self.uid_counter += 1;
+        format!("uid-{}", self.uid_counter)
     }
 
-    pub(super) fn workflow(&mut self, change: impl FnOnce(&mut RightsWorkflow)) {
-        let mut workflow = (*self.seen.workflow).clone();
+    pub(super) fn update_workflow(&mut self, change: impl FnOnce(&mut RightsWorkflow)) {
+        let mut workflow = (*self.observed.workflow).clone();
         change(&mut workflow);
-        if workflow.spec != self.seen.workflow.spec {
+        if workflow.spec != self.observed.workflow.spec {
             // The API server increments the generation on every spec change.
             workflow.metadata.generation = workflow.metadata.generation.map(|g| g + 1);
         }
-        self.seen.workflow = Arc::new(workflow);
+        self.observed.workflow = Arc::new(workflow);
     }
 
-    fn store(&mut self, name: &str, change: impl FnOnce(&mut PrivacyDataStore)) {
-        let mut store = (*self.seen.stores[name]).clone();
+    fn update_store(&mut self, name: &str, change: impl FnOnce(&mut PrivacyDataStore)) {
+        let mut store = (*self.observed.stores[name]).clone();
         change(&mut store);
-        self.seen.stores.insert(name.to_owned(), Arc::new(store));
+        self.observed.stores.insert(name.to_owned(), Arc::new(store));
     }
 
-    pub(super) fn execute(&mut self, step: &Step) {
-        let uid = self.uid();
-        let name = self.seen.workflow.name_any();
+    pub(super) fn apply_step(&mut self, step: &Step) {
+        let uid = self.next_uid();
+        let name = self.observed.workflow.name_any();
         let keys_secret = names::keys(&name);
         match step.clone() {
             Step::AddFinalizer => {
-                self.workflow(|w| w.finalizers_mut().push(labels::RIGHTS_FINALIZER.into()));
+                self.update_workflow(|w| w.finalizers_mut().push(labels::RIGHTS_FINALIZER.into()));
             }
-            Step::RemoveFinalizer => self.workflow(|w| w.finalizers_mut().clear()),
-            Step::GrantAccess { store, access, .. } => self.store(&store, |s| {
+            Step::RemoveFinalizer => self.update_workflow(|w| w.finalizers_mut().clear()),
+            Step::GrantAccess { store, access, .. } => self.update_store(&store, |s| {
                 let rights = &mut s.status.as_mut().unwrap().rights;
                 rights.retain(|r| r.workflow != access.workflow);
                 rights.push(*access);
             }),
-            Step::WithdrawAccess { store, .. } => self.store(&store, |s| {
+            Step::WithdrawAccess { store, .. } => self.update_store(&store, |s| {
                 let rights = &mut s.status.as_mut().unwrap().rights;
                 rights.retain(|r| r.workflow != name);
             }),
             Step::CreateKeys { epochs, accepted } => {
-                assert!(self.seen.keys.is_none(), "existing keys must not be replaced");
+                assert!(self.observed.keys.is_none(), "existing keys must not be replaced");
                 match &accepted {
                     None => assert!(self.ledger.empty, "requests were encrypted with other keys"),
-                    Some(_) => assert!(!self.has_gateways(), "running gateways encrypt with the old keys"),
+                    Some(_) => assert!(!self.has_frontends(), "running gateways encrypt with the old keys"),
                 }
-                self.seen.keys = Some(keys::KeysSeen {
-                    hash: true,
+                self.observed.keys = Some(keys::KeyInventory {
+                    has_hash_key: true,
                     epochs,
                     damaged: BTreeSet::new(),
                     lost_at: accepted.as_ref().and_then(|a| a.lost_at),
                     lost_days: BTreeMap::new(),
-                    accepted: accepted.map(|a| a.word),
+                    accepted_code: accepted.map(|a| a.confirmation_code),
                     version: uid.clone(),
                 });
-                self.seen.secrets.insert(keys_secret, uid);
+                self.observed.secrets.insert(keys_secret, uid);
             }
-            Step::MendKeys {
+            Step::ReplaceLostKeys {
                 damaged,
                 epochs,
                 accepted,
                 version,
             } => {
-                assert!(!self.has_gateways(), "running gateways encrypt with the old keys");
-                let keys = self.seen.keys.as_mut().unwrap();
+                assert!(!self.has_frontends(), "running gateways encrypt with the old keys");
+                let keys = self.observed.keys.as_mut().unwrap();
                 assert_eq!(keys.version, version);
                 keys.damaged.retain(|name| !damaged.contains(name));
-                keys.hash = true;
+                keys.has_hash_key = true;
                 keys.epochs.extend(epochs);
                 keys.lost_at = accepted.lost_at;
                 keys.lost_days = accepted.lost_days;
-                keys.accepted = Some(accepted.word);
+                keys.accepted_code = Some(accepted.confirmation_code);
                 keys.version = uid;
             }
-            Step::RemoveAnnotation { name, value } => self.workflow(|w| {
+            Step::RemoveAnnotation { name, value } => self.update_workflow(|w| {
                 assert_eq!(w.annotations_mut().remove(name), Some(value));
             }),
-            Step::AddEpochs { epochs, version } => {
-                let keys = self.seen.keys.as_mut().unwrap();
+            Step::AddDailyKeys { epochs, version } => {
+                let keys = self.observed.keys.as_mut().unwrap();
                 assert_eq!(keys.version, version);
                 assert!(epochs.is_disjoint(&keys.epochs), "existing keys must not be overwritten");
                 keys.epochs.extend(epochs);
                 keys.version = uid;
             }
-            Step::DestroyEpochs { epochs, version } => {
-                let keys = self.seen.keys.as_mut().unwrap();
+            Step::DestroyDailyKeys { epochs, version } => {
+                let keys = self.observed.keys.as_mut().unwrap();
                 assert_eq!(keys.version, version);
                 assert!(
                     epochs.is_disjoint(&self.ledger.epochs),
@@ -294,104 +294,104 @@ impl World {
             }
             Step::RenewCookieKeys { epochs } => {
                 let secret = names::desk_cookie_keys("consumers");
-                self.seen.cookie_keys = Some(keys::KeysSeen {
-                    hash: true,
+                self.observed.cookie_keys = Some(keys::KeyInventory {
+                    has_hash_key: true,
                     epochs,
-                    ..keys::KeysSeen::default()
+                    ..keys::KeyInventory::default()
                 });
-                self.seen.secrets.insert(secret, uid);
+                self.observed.secrets.insert(secret, uid);
             }
-            Step::IssueCertificate(wanted) => {
-                let signers = &self.seen.authorities[&wanted.store].known;
-                let facts = CertificateFacts {
+            Step::IssueCertificate(desired) => {
+                let ca = &self.observed.store_cas[&desired.store].info;
+                let facts = CertificateInfo {
                     not_before: self.now,
                     not_after: self.now + SignedDuration::from_hours(24 * 90),
-                    bundle: signers.bundle.clone(),
-                    signer: Some(signers.active.id.clone()),
-                    names: wanted.names.clone(),
+                    bundle_fingerprint: ca.bundle_fingerprint.clone(),
+                    signer: Some(ca.active.id.clone()),
+                    dns_names: desired.dns_names.clone(),
                 };
-                self.seen.certificates.insert(wanted.secret.clone(), facts);
-                self.seen.secrets.insert(wanted.secret, uid);
+                self.observed.certificates.insert(desired.secret.clone(), facts);
+                self.observed.secrets.insert(desired.secret, uid);
             }
-            Step::Entrust(wanted) => {
-                let bundle = self.seen.authorities[&wanted.store].known.bundle.clone();
-                self.seen
+            Step::UpdateCaBundle(desired) => {
+                let bundle = self.observed.store_cas[&desired.store].info.bundle_fingerprint.clone();
+                self.observed
                     .certificates
-                    .get_mut(&wanted.secret)
+                    .get_mut(&desired.secret)
                     .unwrap()
-                    .bundle = bundle;
+                    .bundle_fingerprint = bundle;
             }
             Step::Create(kind, mut value) => {
                 value["metadata"]["uid"] = json!(uid);
                 let object: kube::api::DynamicObject = serde_json::from_value(*value).unwrap();
                 if kind == ChildKind::Deployment {
-                    self.mounted(&object);
+                    self.assert_dependencies_exist(&object);
                 }
                 let key = (kind, object.name_any());
-                assert!(!self.seen.children.contains_key(&key));
-                self.seen.children.insert(key, object);
+                assert!(!self.observed.children.contains_key(&key));
+                self.observed.children.insert(key, object);
             }
             Step::Update(kind, object) => {
-                let found = self
-                    .seen
+                let existing = self
+                    .observed
                     .children
                     .get_mut(&(kind, object.name_any()))
                     .unwrap();
-                let replicas = found.data["spec"]["replicas"].clone();
-                *found = *object;
-                if kind == ChildKind::Deployment && found.data["spec"]["replicas"].is_null() {
+                let replicas = existing.data["spec"]["replicas"].clone();
+                *existing = *object;
+                if kind == ChildKind::Deployment && existing.data["spec"]["replicas"].is_null() {
                     // A merge keeps the existing replica count.
-                    found.data["spec"]["replicas"] = replicas;
+                    existing.data["spec"]["replicas"] = replicas;
                 }
             }
             Step::Fence { name, uid } => {
                 assert!(!uid.is_empty(), "fencing needs a UID precondition");
-                self.seen.pods.retain(|p| p.name_any() != name);
+                self.observed.pods.retain(|p| p.name_any() != name);
             }
             Step::Delete { object, name, uid } => {
                 assert!(!uid.is_empty(), "a delete needs a UID precondition");
                 match object {
-                    Object::Secret => {
+                    ObjectKind::Secret => {
                         assert_ne!(name, keys_secret, "keys are never deleted");
                         if name == names::desk_cookie_keys("consumers") {
-                            self.seen.cookie_keys = None;
+                            self.observed.cookie_keys = None;
                         }
-                        self.seen.secrets.remove(&name);
-                        self.seen.certificates.remove(&name);
+                        self.observed.secrets.remove(&name);
+                        self.observed.certificates.remove(&name);
                     }
-                    Object::Child(kind) => {
-                        self.seen.children.remove(&(kind, name));
+                    ObjectKind::Child(kind) => {
+                        self.observed.children.remove(&(kind, name));
                     }
                 }
             }
-            Step::Bind(asker) => {
-                *self.binding(asker) = Some(Binding {
+            Step::CreateBinding(component) => {
+                *self.binding_mut(component) = Some(ObservedBinding {
                     uid,
-                    right: true,
-                    ours: true,
+                    up_to_date: true,
+                    owned: true,
                 });
             }
-            Step::Unbind { asker, .. } => *self.binding(asker) = None,
-            Step::Tell { note, .. } => self.told.push(note),
+            Step::DeleteBinding { component, .. } => *self.binding_mut(component) = None,
+            Step::EmitEvent { note, .. } => self.events.push(note),
         }
     }
 
-    fn binding(&mut self, asker: Asker) -> &mut Option<Binding> {
-        match asker {
-            Asker::Gateway => &mut self.seen.binding,
-            Asker::Desk => &mut self.seen.desk_binding,
+    fn binding_mut(&mut self, component: Frontend) -> &mut Option<ObservedBinding> {
+        match component {
+            Frontend::Gateway => &mut self.observed.gateway_binding,
+            Frontend::Desk => &mut self.observed.desk_binding,
         }
     }
 
     /// Asserts that the objects that a Deployment's pods depend on already exist.
-    fn mounted(&self, deployment: &kube::api::DynamicObject) {
+    fn assert_dependencies_exist(&self, deployment: &kube::api::DynamicObject) {
         let pod = &deployment.data["spec"]["template"]["spec"];
         for volume in pod["volumes"].as_array().unwrap() {
             if let Some(secret) = volume["secret"]["secretName"].as_str()
                 && volume["secret"]["optional"] != true
             {
                 assert!(
-                    self.seen.secrets.contains_key(secret),
+                    self.observed.secrets.contains_key(secret),
                     "{secret} before pods"
                 );
             }
@@ -400,28 +400,28 @@ impl World {
             {
                 let key = (ChildKind::ConfigMap, config.to_owned());
                 assert!(
-                    self.seen.children.contains_key(&key),
+                    self.observed.children.contains_key(&key),
                     "{config} before pods"
                 );
             }
         }
         let account = pod["serviceAccountName"].as_str().unwrap().to_owned();
         let key = (ChildKind::ServiceAccount, account);
-        assert!(self.seen.children.contains_key(&key), "account before pods");
+        assert!(self.observed.children.contains_key(&key), "account before pods");
     }
 
     /// Simulates the Deployment controller, the scheduler and a ledger poll. Pods are scheduled on
     /// a node that matches their affinity, and the ledger responds once its store has the
     /// workflow's access request.
-    pub(super) fn run(&mut self) {
+    pub(super) fn tick(&mut self) {
         let deployments: Vec<_> = self
-            .seen
+            .observed
             .children
             .iter()
             .filter(|((kind, _), _)| *kind == ChildKind::Deployment)
             .map(|((_, name), d)| (name.clone(), d.data.clone()))
             .collect();
-        let mut wanted: BTreeMap<String, Pod> = BTreeMap::new();
+        let mut desired: BTreeMap<String, Pod> = BTreeMap::new();
         for (name, data) in deployments {
             for n in 0..data["spec"]["replicas"].as_i64().unwrap() {
                 let mut pod: Pod = serde_json::from_value(json!({
@@ -430,18 +430,18 @@ impl World {
                 .unwrap();
                 let name = format!("{name}-{n}");
                 pod.metadata.name = Some(name.clone());
-                wanted.insert(name, pod);
+                desired.insert(name, pod);
             }
         }
-        self.seen
+        self.observed
             .pods
-            .retain(|p| wanted.contains_key(&p.name_any()));
-        for (name, mut pod) in wanted {
-            if self.seen.pods.iter().any(|p| p.name_any() == name) {
+            .retain(|p| desired.contains_key(&p.name_any()));
+        for (name, mut pod) in desired {
+            if self.observed.pods.iter().any(|p| p.name_any() == name) {
                 continue;
             }
-            pod.metadata.uid = Some(self.uid());
-            if let Some(node) = self.seen.nodes.iter().find(|n| fits(&pod, n)) {
+            pod.metadata.uid = Some(self.next_uid());
+            if let Some(node) = self.observed.nodes.iter().find(|n| matches_affinity(&pod, n)) {
                 pod.spec.as_mut().unwrap().node_name = Some(node.name.clone());
                 pod.status = Some(PodStatus {
                     conditions: Some(vec![PodCondition {
@@ -452,26 +452,26 @@ impl World {
                     ..PodStatus::default()
                 });
             }
-            self.seen.pods.push(pod);
+            self.observed.pods.push(pod);
         }
-        let prepared = self.seen.stores.get("main").is_some_and(|s| {
+        let ledger_exists = self.observed.stores.get("main").is_some_and(|s| {
             let rights = s.status.as_ref().map(|s| s.rights.clone());
             rights.unwrap_or_default().iter().any(|r| r.ledger)
         });
-        let last = self.seen.reading.tally().cloned();
-        self.ledger.at = self.now;
-        self.seen.reading = if self.answers && prepared {
-            TallyReading::Known(self.ledger.clone())
+        let last = self.observed.ledger.summary().cloned();
+        self.ledger.read_at = self.now;
+        self.observed.ledger = if self.ledger_reachable && ledger_exists {
+            LedgerState::Known(self.ledger.clone())
         } else if last.is_some() {
-            TallyReading::Failed { why: "away", last }
+            LedgerState::Failed { cause: "away", last }
         } else {
-            TallyReading::Never
+            LedgerState::Unread
         };
     }
 
-    pub(super) fn say(&mut self, plan: &Plan) {
-        let new = report::status(&self.seen.workflow, &plan.draft, self.now);
-        self.workflow(|w| w.status = Some(new));
+    pub(super) fn write_status(&mut self, plan: &Plan) {
+        let new = report::build_status(&self.observed.workflow, &plan.draft, self.now);
+        self.update_workflow(|w| w.status = Some(new));
     }
 
     /// Reconciles until the plan is empty.
@@ -479,64 +479,64 @@ impl World {
         for _ in 0..50 {
             let plan = self.plan();
             for step in &plan.steps {
-                self.execute(step);
+                self.apply_step(step);
             }
-            self.run();
-            self.say(&plan);
+            self.tick();
+            self.write_status(&plan);
             if plan.steps.is_empty() && self.plan().steps.is_empty() {
                 let last = self.plan();
-                self.say(&last);
+                self.write_status(&last);
                 return;
             }
         }
-        panic!("did not converge: {:?}", self.steps());
+        panic!("did not converge: {:?}", self.planned_steps());
     }
 
-    pub(super) fn steps(&self) -> Vec<String> {
+    pub(super) fn planned_steps(&self) -> Vec<String> {
         self.plan().steps.iter().map(ToString::to_string).collect()
     }
 
     pub(super) fn condition(&self, kind: &str) -> (String, String, String) {
-        let status = self.seen.workflow.status.clone().unwrap();
-        let all = status.conditions.into_iter();
-        let c = all.into_iter().find(|c| c.type_ == kind).unwrap();
+        let status = self.observed.workflow.status.clone().unwrap();
+        let conditions = status.conditions.into_iter();
+        let c = conditions.into_iter().find(|c| c.type_ == kind).unwrap();
         (c.status, c.reason, c.message)
     }
 
     /// Returns a sorted description of all objects, without UIDs and timestamps.
-    pub(super) fn digest(&self) -> Vec<String> {
-        let seen = &self.seen;
-        let mut all: Vec<String> = seen.children.keys().map(|k| format!("{k:?}")).collect();
-        all.extend(seen.secrets.keys().map(|s| format!("secret {s}")));
-        all.extend(seen.pods.iter().map(|p| format!("pod {}", p.name_any())));
-        let stores = seen.stores.values().filter_map(|s| s.status.as_ref());
-        all.extend(stores.map(|s| format!("{:?}", s.rights)));
-        all.extend(seen.keys.iter().map(|k| format!("{:?}", k.epochs)));
-        let bindings = [&seen.binding, &seen.desk_binding].into_iter().flatten();
-        all.extend(bindings.map(|b| format!("bound {}", b.right)));
-        all.sort();
-        all
+    pub(super) fn snapshot(&self) -> Vec<String> {
+        let observed = &self.observed;
+        let mut lines: Vec<String> = observed.children.keys().map(|k| format!("{k:?}")).collect();
+        lines.extend(observed.secrets.keys().map(|s| format!("secret {s}")));
+        lines.extend(observed.pods.iter().map(|p| format!("pod {}", p.name_any())));
+        let stores = observed.stores.values().filter_map(|s| s.status.as_ref());
+        lines.extend(stores.map(|s| format!("{:?}", s.rights)));
+        lines.extend(observed.keys.iter().map(|k| format!("{:?}", k.epochs)));
+        let bindings = [&observed.gateway_binding, &observed.desk_binding].into_iter().flatten();
+        lines.extend(bindings.map(|b| format!("bound {}", b.up_to_date)));
+        lines.sort();
+        lines
     }
 
-    pub(super) fn pods(&self) -> Vec<(String, Option<String>)> {
-        let place = |p: &Pod| {
+    pub(super) fn pod_placements(&self) -> Vec<(String, Option<String>)> {
+        let placement = |p: &Pod| {
             (
                 p.name_any(),
                 p.spec.as_ref().and_then(|s| s.node_name.clone()),
             )
         };
-        self.seen.pods.iter().map(place).collect()
+        self.observed.pods.iter().map(placement).collect()
     }
 
-    pub(super) fn deleted(&mut self) {
+    pub(super) fn delete_workflow(&mut self) {
         let now = k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(self.now);
-        self.workflow(|w| w.metadata.deletion_timestamp = Some(now));
+        self.update_workflow(|w| w.metadata.deletion_timestamp = Some(now));
     }
 
     /// Returns whether any gateway or desk pod exists.
-    pub(super) fn has_gateways(&self) -> bool {
+    pub(super) fn has_frontends(&self) -> bool {
         let component = |p: &Pod| p.labels().get(labels::COMPONENT).cloned();
-        self.seen
+        self.observed
             .pods
             .iter()
             .any(|p| matches!(component(p).as_deref(), Some(GATEWAY | DESK)))
@@ -544,7 +544,7 @@ impl World {
 }
 
 /// Returns whether a node satisfies the pod's required node affinity.
-fn fits(pod: &Pod, node: &NodeFacts) -> bool {
-    let found = reaching(&selectors::required_by(pod), std::slice::from_ref(node));
-    !found.unwrap().is_empty()
+fn matches_affinity(pod: &Pod, node: &NodeFacts) -> bool {
+    let matching = reaching(&selectors::required_node_affinity(pod), std::slice::from_ref(node));
+    !matching.unwrap().is_empty()
 }

@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 
 use super::*;
 
-fn object(metadata: &Value) -> Meta {
+fn object(metadata: &Value) -> ObjectMetadata {
     serde_json::from_value(json!({ "metadata": metadata })).unwrap()
 }
 
-fn scaler(spec: u32, status: u32) -> Meta {
+fn hpa(spec_second: u32, status_second: u32) -> ObjectMetadata {
     let write = |manager: &str, subresource: Option<&str>, at: u32| {
         json!({
             "manager": manager, "operation": "Update", "subresource": subresource,
@@ -25,50 +25,50 @@ fn scaler(spec: u32, status: u32) -> Meta {
         "name": "consumers-rights-gateway", "namespace": "records", "uid": "u",
         "labels": { labels::WORKFLOW: "consumers" },
         "managedFields": [
-            write("domicile-operator", None, spec),
-            write("kube-controller-manager", Some("status"), status),
+            write("domicile-operator", None, spec_second),
+            write("kube-controller-manager", Some("status"), status_second),
         ],
     }))
 }
 
 #[test]
-fn edits_and_deletions_are_heard_and_what_an_autoscaler_says_is_not() {
-    let mut edits = Edits::default();
-    let workflow: Poke = ObjectRef::new("consumers").within("records");
-    let mut hear = |event| edits.concerned(event);
-    assert_eq!(hear(Event::InitApply(scaler(1, 1))), Some(workflow.clone()));
+fn reports_edits_and_deletions_but_not_status_updates() {
+    let mut tracker = ChangeTracker::default();
+    let workflow: WorkflowRef = ObjectRef::new("consumers").within("records");
+    let mut handle = |event| tracker.affected_workflow(event);
+    assert_eq!(handle(Event::InitApply(hpa(1, 1))), Some(workflow.clone()));
     for second in 2..9 {
-        assert_eq!(hear(Event::Apply(scaler(1, second))), None);
+        assert_eq!(handle(Event::Apply(hpa(1, second))), None);
     }
-    assert_eq!(hear(Event::Apply(scaler(2, 9))), Some(workflow.clone()));
-    assert_eq!(hear(Event::Delete(scaler(2, 9))), Some(workflow.clone()));
+    assert_eq!(handle(Event::Apply(hpa(2, 9))), Some(workflow.clone()));
+    assert_eq!(handle(Event::Delete(hpa(2, 9))), Some(workflow.clone()));
     // A relist after an interrupted watch does not report unchanged objects.
-    assert_eq!(hear(Event::InitApply(scaler(3, 9))), Some(workflow));
-    assert_eq!(hear(Event::Init), None);
-    assert_eq!(hear(Event::InitApply(scaler(3, 9))), None);
-    assert_eq!(hear(Event::InitDone), None);
-    assert_eq!(edits.seen.len(), 1);
-    edits.concerned(Event::Init);
-    edits.concerned(Event::InitDone);
-    assert!(edits.seen.is_empty(), "the object was deleted while the watch was down");
+    assert_eq!(handle(Event::InitApply(hpa(3, 9))), Some(workflow));
+    assert_eq!(handle(Event::Init), None);
+    assert_eq!(handle(Event::InitApply(hpa(3, 9))), None);
+    assert_eq!(handle(Event::InitDone), None);
+    assert_eq!(tracker.fingerprints.len(), 1);
+    tracker.affected_workflow(Event::Init);
+    tracker.affected_workflow(Event::InitDone);
+    assert!(tracker.fingerprints.is_empty(), "the object was deleted while the watch was down");
 }
 
 #[test]
-fn the_gateways_binding_is_traced_to_its_workflow() {
+fn maps_gateway_binding_to_its_workflow() {
     let binding = |name: &str| {
         let labels = json!({ labels::WORKFLOW: "consumers" });
-        workflow(&object(&json!({ "name": name, "labels": labels })))
+        owning_workflow(&object(&json!({ "name": name, "labels": labels })))
     };
-    let own = names::gateway_binding("records", "consumers");
-    let expected: Poke = ObjectRef::new("consumers").within("records");
-    assert_eq!(binding(&own), Some(expected));
+    let binding_name = names::gateway_binding("records", "consumers");
+    let expected: WorkflowRef = ObjectRef::new("consumers").within("records");
+    assert_eq!(binding(&binding_name), Some(expected));
     assert_eq!(binding("somebody-elses"), None);
     assert_eq!(binding(&names::gateway_binding("records", "others")), None);
 }
 
 /// Returns a client for a mock API server whose lists are empty and whose watches each report one
 /// deletion. The paths of the watches are added to `watched_paths`.
-fn server(followed: Arc<Mutex<BTreeSet<String>>>) -> Client {
+fn mock_client(watched_paths: Arc<Mutex<BTreeSet<String>>>) -> Client {
     let service = tower::service_fn(move |request: Request<Body>| {
         let accept = request.headers()["accept"].to_str().unwrap().to_owned();
         assert!(accept.contains("PartialObjectMetadata"), "{accept}");
@@ -77,8 +77,8 @@ fn server(followed: Arc<Mutex<BTreeSet<String>>>) -> Client {
             query.contains("labelSelector=domicile.dev%2Fworkflow"),
             "{query}"
         );
-        let answer = if query.contains("watch=true") {
-            followed.lock().unwrap().insert(path.to_owned());
+        let response = if query.contains("watch=true") {
+            watched_paths.lock().unwrap().insert(path.to_owned());
             let mut metadata = json!({
                 "name": "any", "namespace": "records", "uid": "u", "resourceVersion": "2",
                 "labels": { labels::WORKFLOW: "consumers" },
@@ -97,18 +97,18 @@ fn server(followed: Arc<Mutex<BTreeSet<String>>>) -> Client {
                 "metadata": { "resourceVersion": "1" }, "items": [],
             })
         };
-        let answer = Response::new(Body::from(format!("{answer}\n").into_bytes()));
-        std::future::ready(Ok::<_, Infallible>(answer))
+        let response = Response::new(Body::from(format!("{response}\n").into_bytes()));
+        std::future::ready(Ok::<_, Infallible>(response))
     });
     Client::new(service, "any")
 }
 
 #[tokio::test]
-async fn whatever_of_a_workflow_is_deleted_has_it_looked_at() {
-    let followed = Arc::new(Mutex::new(BTreeSet::new()));
+async fn deleting_any_child_kind_triggers_reconcile() {
+    let watched_paths = Arc::new(Mutex::new(BTreeSet::new()));
     let config = watcher::Config::default().labels(labels::WORKFLOW);
-    let mut touched = std::pin::pin!(touched(&server(followed.clone()), &config));
-    let workflow: Poke = ObjectRef::new("consumers").within("records");
+    let mut changes = std::pin::pin!(child_changes(&mock_client(watched_paths.clone()), &config));
+    let workflow: WorkflowRef = ObjectRef::new("consumers").within("records");
     let kinds = [
         "configmaps",
         "serviceaccounts",
@@ -119,11 +119,11 @@ async fn whatever_of_a_workflow_is_deleted_has_it_looked_at() {
         "clusterrolebindings",
     ];
     // Each watch yields an event after it is established.
-    while followed.lock().unwrap().len() < kinds.len() {
-        assert_eq!(touched.next().await, Some(workflow.clone()));
+    while watched_paths.lock().unwrap().len() < kinds.len() {
+        assert_eq!(changes.next().await, Some(workflow.clone()));
     }
-    let followed = followed.lock().unwrap();
+    let watched_paths = watched_paths.lock().unwrap();
     for kind in kinds {
-        assert!(followed.iter().any(|path| path.ends_with(kind)), "{kind}");
+        assert!(watched_paths.iter().any(|path| path.ends_with(kind)), "{kind}");
     }
 }

@@ -13,24 +13,24 @@ use domicile_failover::{
 type Name = String;
 
 /// The maximum number of ticks, which allows several rounds for all candidates.
-const TRIES: u64 = 25;
-const STEP: u64 = 50;
+const MAX_TICKS: u64 = 25;
+const TICK_MS: u64 = 50;
 
 /// Returns the instances among `alive` that are promoted after `primary` has died. Only those in
 /// `eligible` may be the primary.
-pub fn hold(
+pub fn run_election(
     primary: &str,
-    all: &BTreeSet<Name>,
-    up: &BTreeSet<Name>,
-    may: &BTreeSet<Name>,
+    voters: &BTreeSet<Name>,
+    alive: &BTreeSet<Name>,
+    eligible: &BTreeSet<Name>,
     rng: &mut StdRng,
 ) -> BTreeSet<Name> {
-    let members: BTreeSet<Name> = all.iter().filter(|n| *n != primary).cloned().collect();
-    let agreed = Configuration {
+    let members: BTreeSet<Name> = voters.iter().filter(|n| *n != primary).cloned().collect();
+    let configuration = Configuration {
         term: 1,
         version: 1,
         primary: primary.to_owned(),
-        voters: all.clone(),
+        voters: voters.clone(),
         witness: None,
         // Enough acknowledgments that any majority of the standbys holds every acknowledged commit.
         sync: Rule {
@@ -38,15 +38,15 @@ pub fn hold(
             members,
         },
         durability: Durability::Required,
-        may_be_primary: may.clone(),
+        may_be_primary: eligible.clone(),
     };
     let mut now = 10_000;
-    let mut scene = Scene::default();
-    for name in up {
+    let mut simulation = Simulation::default();
+    for name in alive {
         let durable = Durable {
             promised: 1,
             coordinator: Some(primary.to_owned()),
-            configuration: Some(agreed.clone()),
+            configuration: Some(configuration.clone()),
             history: vec![Era {
                 term: 1,
                 timeline: 1,
@@ -57,64 +57,64 @@ pub fn hold(
         let mut node = Node::new(name.clone(), durable, Timing::new(600), 0, rng.random());
         let end = rng.random_range(100..103);
         let _ = node.step(0, Event::Standby { end });
-        scene.nodes.insert(name.clone(), (node, end));
+        simulation.nodes.insert(name.clone(), (node, end));
     }
-    for name in up {
-        scene.happens(name, Event::Dead(primary.to_owned()));
+    for name in alive {
+        simulation.enqueue(name, Event::Dead(primary.to_owned()));
     }
-    scene.settle(now);
-    for _ in 0..TRIES {
-        if !scene.promoted.is_empty() {
+    simulation.process_events(now);
+    for _ in 0..MAX_TICKS {
+        if !simulation.promoted.is_empty() {
             break;
         }
-        now += STEP;
-        for name in up {
-            scene.happens(name, Event::Tick);
+        now += TICK_MS;
+        for name in alive {
+            simulation.enqueue(name, Event::Tick);
         }
-        scene.settle(now);
+        simulation.process_events(now);
     }
-    scene.promoted
+    simulation.promoted
 }
 
 #[derive(Default)]
-struct Scene {
+struct Simulation {
     nodes: BTreeMap<Name, (Node<Name>, u64)>,
-    due: VecDeque<(Name, Event<Name>)>,
+    queue: VecDeque<(Name, Event<Name>)>,
     promoted: BTreeSet<Name>,
 }
 
-impl Scene {
-    fn happens(&mut self, name: &str, event: Event<Name>) {
-        self.due.push_back((name.to_owned(), event));
+impl Simulation {
+    fn enqueue(&mut self, name: &str, event: Event<Name>) {
+        self.queue.push_back((name.to_owned(), event));
     }
 
-    fn settle(&mut self, now: u64) {
-        while let Some((name, event)) = self.due.pop_front() {
+    fn process_events(&mut self, now: u64) {
+        while let Some((name, event)) = self.queue.pop_front() {
             let Some((node, _)) = self.nodes.get_mut(&name) else {
                 continue;
             };
             for effect in node.step(now, event) {
-                self.act(&name, effect);
+                self.apply_effect(&name, effect);
             }
         }
     }
 
-    fn act(&mut self, name: &str, effect: Effect<Name>) {
+    fn apply_effect(&mut self, name: &str, effect: Effect<Name>) {
         let end = self.nodes.get(name).map_or(0, |(_, end)| *end);
         match effect {
             Effect::Send(to, message) => self.send(name, &to, message),
-            Effect::Cut => self.happens(name, Event::Cut { end: Some(end) }),
+            Effect::Cut => self.enqueue(name, Event::Cut { end: Some(end) }),
             Effect::Follow(from) => {
-                let Some(theirs) = self.nodes.get(&from).map(|(_, end)| *end) else {
+                let Some(upstream_end) = self.nodes.get(&from).map(|(_, end)| *end) else {
                     return;
                 };
-                let end = end.max(theirs);
-                if let Some((_, mine)) = self.nodes.get_mut(name) {
-                    *mine = end;
+                let end = end.max(upstream_end);
+                if let Some((_, own_end)) = self.nodes.get_mut(name) {
+                    *own_end = end;
                 }
-                self.happens(name, Event::Received { from, end });
+                self.enqueue(name, Event::Received { from, end });
             }
-            Effect::Enforce(rule) => self.happens(
+            Effect::Enforce(rule) => self.enqueue(
                 name,
                 Event::Enforced {
                     rule,
@@ -134,6 +134,6 @@ impl Scene {
 
     fn send(&mut self, from: &str, to: &str, message: Message<Name>) {
         let from = from.to_owned();
-        self.happens(to, Event::Message { from, message });
+        self.enqueue(to, Event::Message { from, message });
     }
 }

@@ -1,8 +1,8 @@
 //! Tests the conditions and attestations of a store that spans several Kubernetes clusters.
 
 use super::*;
-use crate::store::attest::evidence::content;
-use crate::store::elsewhere::is_elsewhere;
+use crate::store::attest::evidence::attestation_content;
+use crate::store::elsewhere::is_remote;
 use domicile_api::conditions::reasons;
 use domicile_api::privacy_data_store::RightsAccess;
 use domicile_rules::residency::attestation::evidence::InstanceReport;
@@ -10,25 +10,25 @@ use domicile_rules::residency::attestation::{AttestedKind, AttestedStanding};
 
 /// Returns a ready store in us-east whose primary `consumers-1` is in us-west.
 fn ready_in_east() -> World {
-    let mut east = seen_from("us-east");
-    hear(&mut east, "consumers-1", true);
+    let mut east = world_in_cluster("us-east");
+    report_remote_instances(&mut east, "consumers-1", true);
     east.settle();
-    balance(&mut east);
+    provision_load_balancers(&mut east);
     east.settle();
     assert_eq!(east.condition(READY).0, "True");
     east
 }
 
 #[test]
-fn an_attestation_reports_replication_clients_that_no_cluster_has_reported() {
+fn attestation_flags_replication_clients_unknown_to_all_clusters() {
     let east = ready_in_east();
     let verdicts = |client: &str| {
         let report = InstanceReport {
             streams: Some([client.to_owned()].into()),
             ..InstanceReport::default()
         };
-        let attested = content(
-            &east.seen,
+        let attested = attestation_content(
+            &east.observed,
             [("consumers-101".to_owned(), Ok(report))].into(),
         );
         let findings = attested.findings.into_iter();
@@ -38,7 +38,7 @@ fn an_attestation_reports_replication_clients_that_no_cluster_has_reported() {
     assert_eq!(verdicts("consumers-201"), []);
     for foreign in ["pg_receivewal", "other-201", ""] {
         assert_eq!(verdicts(foreign), [AttestedStanding::Outside], "{foreign}");
-        assert!(!is_elsewhere(&east.seen.store, foreign));
+        assert!(!is_remote(&east.observed.store, foreign));
     }
     // Named like an instance of a listed cluster, and of a cluster that does not exist.
     for lookalike in ["consumers-250", "consumers-901"] {
@@ -51,17 +51,17 @@ fn an_attestation_reports_replication_clients_that_no_cluster_has_reported() {
 }
 
 #[test]
-fn an_attestation_states_that_remote_endpoints_are_not_checked() {
-    let states_it = |world: &World| {
-        let unobserved = content(&world.seen, [].into()).unobserved;
+fn attestation_states_that_remote_endpoints_are_not_checked() {
+    let has_endpoint_caveat = |world: &World| {
+        let unobserved = attestation_content(&world.observed, [].into()).unobserved;
         unobserved
             .iter()
             .any(|entry| entry.kind == AttestedKind::Endpoint && entry.standing)
     };
     let mut east = ready_in_east();
-    assert!(states_it(&east));
-    east.store(|store| store.spec.clusters.truncate(1));
-    assert!(!states_it(&east));
+    assert!(has_endpoint_caveat(&east));
+    east.update_store(|store| store.spec.clusters.truncate(1));
+    assert!(!has_endpoint_caveat(&east));
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn ready_is_false_while_a_remote_primary_cannot_commit_durably() {
     ];
     for (change, available, expected) in cases {
         let mut east = ready_in_east();
-        east.store(|store| change(&mut store.status.as_mut().unwrap().elsewhere[0]));
+        east.update_store(|store| change(&mut store.status.as_mut().unwrap().elsewhere[0]));
         east.settle();
         assert_eq!(east.condition(AVAILABLE).0, available);
         let (status, _, message) = east.condition(READY);
@@ -94,7 +94,7 @@ fn ready_is_false_while_a_remote_primary_cannot_commit_durably() {
             status == "False" && message.contains(expected),
             "{status}: {message}"
         );
-        hear(&mut east, "consumers-1", true);
+        report_remote_instances(&mut east, "consumers-1", true);
         // The local standby reports that it is ready again only after the first reconcile.
         east.settle();
         east.settle();
@@ -103,10 +103,10 @@ fn ready_is_false_while_a_remote_primary_cannot_commit_durably() {
 }
 
 #[test]
-fn a_store_that_was_extended_while_a_workflow_used_it_is_stalled_and_keeps_its_pods() {
+fn multi_cluster_store_used_by_workflow_stalls_and_keeps_pods() {
     let mut east = ready_in_east();
-    let pods = east.seen.pods.clone();
-    east.store(|store| {
+    let pods = east.observed.pods.clone();
+    east.update_store(|store| {
         store.status.as_mut().unwrap().rights = vec![RightsAccess {
             workflow: "requests".into(),
             ledger: true,
@@ -123,5 +123,5 @@ fn a_store_that_was_extended_while_a_workflow_used_it_is_stalled_and_keeps_its_p
         message.contains("RightsWorkflow requests cannot use a multi-cluster store"),
         "{message}"
     );
-    assert_eq!(east.seen.pods, pods);
+    assert_eq!(east.observed.pods, pods);
 }
