@@ -11,7 +11,7 @@ use std::path::Path;
 use domicile_api::names::POSTGRES_PORT;
 
 /// PgBouncer's `max_client_conn`. Further clients are rejected with an error.
-const CLIENTS: u32 = 2000;
+const MAX_CLIENTS: u32 = 2000;
 
 /// `server_lifetime`, in seconds, outside a switchover.
 pub const SERVER_LIFETIME: u32 = 3600;
@@ -20,9 +20,9 @@ pub const RESET_MARKER: &str = "/* pooler reset */";
 
 /// A version of PgBouncer: major, minor and patch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Version(pub u32, pub u32, pub u32);
+pub struct PgBouncerVersion(pub u32, pub u32, pub u32);
 
-impl Version {
+impl PgBouncerVersion {
     /// The first version that forwards cancel requests to peers.
     pub const PEERING: Self = Self(1, 19, 0);
     /// The first version with `track_extra_parameters`.
@@ -36,8 +36,8 @@ impl Version {
 
     /// Parses the output of `pgbouncer --version`.
     #[must_use]
-    pub fn of(said: &str) -> Option<Self> {
-        let parts = said.split_whitespace().nth(1)?.split('.');
+    pub fn parse(output: &str) -> Option<Self> {
+        let parts = output.split_whitespace().nth(1)?.split('.');
         let mut numbers = parts.map(|part| {
             part.split(|c: char| !c.is_ascii_digit())
                 .next()?
@@ -51,7 +51,7 @@ impl Version {
     /// Lists the known defects of this version, for the log.
     #[must_use]
     pub fn defects(self) -> Vec<&'static str> {
-        let all = [
+        let defects = [
             (
                 self < Self::RECOMMENDED,
                 "an unauthenticated client can crash it (CVE-2026-6664), unless the image has a backported fix",
@@ -65,7 +65,7 @@ impl Version {
                 "it keeps prepared statements when it resets a session, and they can fail after a schema migration",
             ),
         ];
-        all.into_iter()
+        defects.into_iter()
             .filter_map(|(applies, defect)| applies.then_some(defect))
             .collect()
     }
@@ -85,7 +85,7 @@ impl Version {
     }
 }
 
-impl fmt::Display for Version {
+impl fmt::Display for PgBouncerVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}.{}", self.0, self.1, self.2)
     }
@@ -94,17 +94,17 @@ impl fmt::Display for Version {
 /// The inputs to PgBouncer's configuration.
 #[derive(Clone, Copy, Debug)]
 pub struct PoolSettings<'a> {
-    pub version: Version,
+    pub version: PgBouncerVersion,
     /// Directory of the primary proxy's socket.
-    pub door: &'a Path,
+    pub proxy_dir: &'a Path,
     /// The address on which PgBouncer accepts clients.
     pub listen: SocketAddr,
     /// Maximum number of connections to PostgreSQL per role and database.
     pub connections: u32,
     /// Directory for PgBouncer's socket and configuration files.
-    pub run: &'a Path,
+    pub run_dir: &'a Path,
     /// Directory with ca.crt, tls.crt and tls.key.
-    pub tls: &'a Path,
+    pub tls_dir: &'a Path,
     /// This pooler's `peer_id`. `None` disables peering.
     pub peer_id: Option<u16>,
     /// Startup parameters to accept and discard.
@@ -116,35 +116,35 @@ pub struct PoolSettings<'a> {
 impl PoolSettings<'_> {
     /// Renders `pgbouncer.ini`, with the poolers' addresses by peer ID.
     #[must_use]
-    pub fn text(&self, peers: &BTreeMap<u16, IpAddr>) -> String {
+    pub fn render(&self, peers: &BTreeMap<u16, IpAddr>) -> String {
         let Self {
             listen,
             connections,
             ..
         } = self;
-        let (run, tls, door) = (self.run.display(), self.tls.display(), self.door.display());
+        let (run_dir, tls_dir, proxy_dir) = (self.run_dir.display(), self.tls_dir.display(), self.proxy_dir.display());
         let mut text = format!(
             "; Written by Domicile; changes are overwritten.\n\
              [databases]\n\
-             * = host={door} port={POSTGRES_PORT}\n\
+             * = host={proxy_dir} port={POSTGRES_PORT}\n\
              [pgbouncer]\n\
              listen_addr = {address}\n\
              listen_port = {listen_port}\n\
-             unix_socket_dir = {run}\n\
+             unix_socket_dir = {run_dir}\n\
              unix_socket_mode = 0700\n\
              auth_type = scram-sha-256\n\
-             auth_file = {run}/users.txt\n\
+             auth_file = {run_dir}/users.txt\n\
              pool_mode = transaction\n\
              ; Without this, one client's session state reaches the next client of the same connection.\n\
              server_reset_query_always = 1\n\
              server_reset_query = {reset_query} {RESET_MARKER}\n\
              server_lifetime = {SERVER_LIFETIME}\n\
-             max_client_conn = {CLIENTS}\n\
+             max_client_conn = {MAX_CLIENTS}\n\
              default_pool_size = {connections}\n\
              client_tls_sslmode = require\n\
-             client_tls_ca_file = {tls}/ca.crt\n\
-             client_tls_cert_file = {tls}/tls.crt\n\
-             client_tls_key_file = {tls}/tls.key\n\
+             client_tls_ca_file = {tls_dir}/ca.crt\n\
+             client_tls_cert_file = {tls_dir}/tls.crt\n\
+             client_tls_key_file = {tls_dir}/tls.key\n\
              ; The door has TLS with PostgreSQL.\n\
              server_tls_sslmode = disable\n\
              ; The door answers once there is a primary: a login that is given up would have clients refused.\n\
@@ -163,7 +163,7 @@ impl PoolSettings<'_> {
             reset_query = self.version.reset_query(),
             ignored = list_suffix(self.ignored_parameters),
         );
-        if self.version >= Version::PREPARED_STATEMENTS {
+        if self.version >= PgBouncerVersion::PREPARED_STATEMENTS {
             text.push_str("max_prepared_statements = 200\n");
         }
         // Writing to a `String` cannot fail.
@@ -188,10 +188,10 @@ fn list_suffix(names: &[String]) -> String {
 
 /// Renders PgBouncer's `auth_file` from pairs of role name and password.
 #[must_use]
-pub fn users<'a>(all: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
+pub fn render_auth_file<'a>(users: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
     let quoted = |text: &str| text.replace('"', "\"\"");
     let mut text = String::new();
-    for (name, password) in all {
+    for (name, password) in users {
         // Writing to a `String` cannot fail.
         let _ = writeln!(text, "\"{}\" \"{}\"", quoted(name), quoted(password));
     }
@@ -203,19 +203,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_told_apart() {
+    fn parses_version_output() {
         assert_eq!(
-            Version::of("PgBouncer 1.18.0\nlibevent 2.1.12\n"),
-            Some(Version(1, 18, 0))
+            PgBouncerVersion::parse("PgBouncer 1.18.0\nlibevent 2.1.12\n"),
+            Some(PgBouncerVersion(1, 18, 0))
         );
-        assert_eq!(Version::of("PgBouncer 1.25rc1"), Some(Version(1, 25, 0)));
-        assert_eq!(Version::of("pgbouncer"), None);
+        assert_eq!(PgBouncerVersion::parse("PgBouncer 1.25rc1"), Some(PgBouncerVersion(1, 25, 0)));
+        assert_eq!(PgBouncerVersion::parse("pgbouncer"), None);
     }
 
     #[test]
     fn versions_before_1_25_2_have_known_defects() {
         let count = |version: &str| {
-            Version::of(&format!("PgBouncer {version}"))
+            PgBouncerVersion::parse(&format!("PgBouncer {version}"))
                 .unwrap()
                 .defects()
                 .len()
@@ -227,33 +227,33 @@ mod tests {
     }
 
     #[test]
-    fn old_versions_get_nothing_that_they_refuse() {
-        let text = |minor| {
+    fn omits_settings_that_old_versions_reject() {
+        let render = |minor| {
             PoolSettings {
-                version: Version(1, minor, 0),
-                door: Path::new("/run/domicile/door"),
+                version: PgBouncerVersion(1, minor, 0),
+                proxy_dir: Path::new("/run/domicile/door"),
                 listen: ([0, 0, 0, 0], 5432).into(),
                 connections: 20,
-                run: Path::new("/run/domicile"),
-                tls: Path::new("/etc/domicile/tls"),
+                run_dir: Path::new("/run/domicile"),
+                tls_dir: Path::new("/etc/domicile/tls"),
                 peer_id: None,
                 ignored_parameters: &[],
                 tracked_parameters: &[],
             }
-            .text(&BTreeMap::new())
+            .render(&BTreeMap::new())
         };
-        assert!(!text(18).contains("max_prepared_statements"));
-        assert!(text(21).contains("max_prepared_statements"));
-        let discards = [20, 21, 22].map(|minor| text(minor).contains("DISCARD ALL"));
+        assert!(!render(18).contains("max_prepared_statements"));
+        assert!(render(21).contains("max_prepared_statements"));
+        let discards = [20, 21, 22].map(|minor| render(minor).contains("DISCARD ALL"));
         assert_eq!(discards, [true, false, true]);
-        assert!(text(18).contains("* = host=/run/domicile/door port=5432\n"));
-        assert!(text(18).contains("client_tls_sslmode = require\n"));
+        assert!(render(18).contains("* = host=/run/domicile/door port=5432\n"));
+        assert!(render(18).contains("client_tls_sslmode = require\n"));
     }
 
     #[test]
-    fn a_password_is_taken_as_it_is() {
+    fn auth_file_escapes_only_double_quotes() {
         assert_eq!(
-            users([("app", "a \"b\" \\c")]),
+            render_auth_file([("app", "a \"b\" \\c")]),
             "\"app\" \"a \"\"b\"\" \\c\"\n"
         );
     }

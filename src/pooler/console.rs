@@ -14,27 +14,27 @@ use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 use tracing::{info, warn};
 
 use crate::configuration::SERVER_LIFETIME;
-use crate::instances::Asker;
-use crate::way::Way;
+use crate::instances::PoolerIdentity;
+use crate::way::Route;
 
 /// Name of the console's database and user. PgBouncer admits this user without a password from a
 /// process with the same Unix user.
-const NAME: &str = "pgbouncer";
-const PATIENCE: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(100);
+const ADMIN_NAME: &str = "pgbouncer";
+const CONSOLE_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A client for PgBouncer's admin console.
 #[derive(Clone, Debug)]
-pub struct Console {
-    pub run: PathBuf,
+pub struct AdminConsole {
+    pub socket_dir: PathBuf,
     /// PgBouncer's port, which is part of the socket's name.
     pub port: u16,
 }
 
 /// Client and connection counts, summed over all pools.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Pools {
+pub struct PoolStats {
     /// Clients in a transaction.
     pub active: i64,
     /// Clients that wait for a connection.
@@ -45,16 +45,16 @@ pub struct Pools {
     pub logins: i64,
 }
 
-impl Console {
+impl AdminConsole {
     async fn connect(&self) -> anyhow::Result<Client> {
         let mut config = Config::new();
         config
-            .host_path(&self.run)
+            .host_path(&self.socket_dir)
             .port(self.port)
-            .user(NAME)
-            .dbname(NAME)
+            .user(ADMIN_NAME)
+            .dbname(ADMIN_NAME)
             .ssl_mode(SslMode::Disable);
-        let connected = timeout(PATIENCE, config.connect(NoTls)).await;
+        let connected = timeout(CONSOLE_TIMEOUT, config.connect(NoTls)).await;
         let (client, connection) =
             connected.context("timed out waiting for the PgBouncer admin console")??;
         // The task ends when the client is dropped.
@@ -63,68 +63,68 @@ impl Console {
     }
 
     /// Executes a console command that completes immediately.
-    pub async fn order(&self, words: &str) -> anyhow::Result<Vec<SimpleQueryMessage>> {
+    pub async fn execute(&self, command: &str) -> anyhow::Result<Vec<SimpleQueryMessage>> {
         let client = self.connect().await?;
-        let done = timeout(PATIENCE, client.simple_query(words)).await;
-        Ok(done.context("timed out waiting for the PgBouncer admin console")??)
+        let result = timeout(CONSOLE_TIMEOUT, client.simple_query(command)).await;
+        Ok(result.context("timed out waiting for the PgBouncer admin console")??)
     }
 
     /// Returns the totals of `SHOW POOLS`, excluding the console's own pool.
-    pub async fn pools(&self) -> anyhow::Result<Pools> {
-        let mut sum = Pools::default();
-        for message in self.order("SHOW POOLS").await? {
+    pub async fn pool_stats(&self) -> anyhow::Result<PoolStats> {
+        let mut stats = PoolStats::default();
+        for message in self.execute("SHOW POOLS").await? {
             let SimpleQueryMessage::Row(row) = message else {
                 continue;
             };
-            let number = |name: &str| {
+            let column = |name: &str| {
                 row.try_get(name)
                     .ok()
                     .flatten()
                     .and_then(|n| n.parse().ok())
                     .unwrap_or(0)
             };
-            if row.try_get("database")? != Some(NAME) {
+            if row.try_get("database")? != Some(ADMIN_NAME) {
                 // PgBouncer's `cl_active` would also count connected clients that are idle.
-                sum.active += number("sv_active");
-                sum.waiting += number("cl_waiting");
-                sum.logins += number("sv_login");
-                sum.connections += ["sv_active", "sv_idle", "sv_used", "sv_tested", "sv_login"]
-                    .map(number)
+                stats.active += column("sv_active");
+                stats.waiting += column("cl_waiting");
+                stats.logins += column("sv_login");
+                stats.connections += ["sv_active", "sv_idle", "sv_used", "sv_tested", "sv_login"]
+                    .map(column)
                     .iter()
                     .sum::<i64>();
             }
         }
-        Ok(sum)
+        Ok(stats)
     }
 
     /// Drains the pools during each switchover, and reports to the primary when they are empty.
-    pub async fn drain_for_switchovers(self, me: Asker, mut way: watch::Receiver<Way>) {
-        while way.wait_for(|way| way.leaves).await.is_ok() {
+    pub async fn drain_for_switchovers(self, identity: PoolerIdentity, mut route: watch::Receiver<Route>) {
+        while route.wait_for(|route| route.switchover_pending).await.is_ok() {
             info!(
                 "a switchover is pending; draining PgBouncer's connections to the current primary"
             );
-            let (console, paused) = (self.clone(), me.clone());
+            let (console, drain_identity) = (self.clone(), identity.clone());
             let drain = tokio::spawn(async move {
                 match console.drain().await {
-                    Ok(()) => paused.note_paused(true),
+                    Ok(()) => drain_identity.set_paused(true),
                     Err(e) => warn!(
                         error = format!("{e:#}"),
                         "failed to drain PgBouncer's connections to the primary before a switchover"
                     ),
                 }
             });
-            let reopened = way.wait_for(|way| way.open).await.is_ok();
+            let reopened = route.wait_for(|route| route.accepting).await.is_ok();
             drain.abort();
             if !reopened {
                 return;
             }
-            me.note_paused(false);
+            identity.set_paused(false);
             while let Err(e) = self.set_server_lifetime(SERVER_LIFETIME).await {
                 warn!(
                     error = format!("{e:#}"),
                     "failed to reset PgBouncer's server_lifetime to its normal value after a switchover; retrying"
                 );
-                sleep(PAUSE).await;
+                sleep(RETRY_DELAY).await;
             }
             info!("switchover finished: pooling resumed");
         }
@@ -133,13 +133,13 @@ impl Console {
     /// Makes PgBouncer close each connection when its transaction ends, and waits until none is left. The primary proxy holds new logins
     /// meanwhile, so clients queue.
     ///
-    /// `PAUSE` and `RECONNECT` are unsuitable: they abort pending logins, and PgBouncer then rejects clients until a login succeeds.
+    /// `RETRY_DELAY` and `RECONNECT` are unsuitable: they abort pending logins, and PgBouncer then rejects clients until a login succeeds.
     async fn drain(&self) -> anyhow::Result<()> {
         loop {
             // Repeated because a concurrent RELOAD restores the configured value.
             self.set_server_lifetime(0).await?;
-            let pools = self.pools().await?;
-            if pools.connections == pools.logins {
+            let stats = self.pool_stats().await?;
+            if stats.connections == stats.logins {
                 return Ok(());
             }
             sleep(DRAIN_POLL_INTERVAL).await;
@@ -147,7 +147,7 @@ impl Console {
     }
 
     async fn set_server_lifetime(&self, seconds: u32) -> anyhow::Result<()> {
-        self.order(&format!("SET server_lifetime = {seconds}"))
+        self.execute(&format!("SET server_lifetime = {seconds}"))
             .await?;
         Ok(())
     }

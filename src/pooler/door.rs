@@ -17,22 +17,22 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
 use crate::configuration::RESET_MARKER;
-use crate::farewell::Said;
-use crate::login::{Credentials, Failed, Greeting, Session, greeting};
-use crate::way::Way;
+use crate::farewell::TerminationFilter;
+use crate::login::{Authenticator, LoginError, StartupRequest, ServerSession, read_startup_request};
+use crate::way::Route;
 
-const CONNECT: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time that PgBouncer needs to forward a response to its client.
-const MOMENT: Duration = Duration::from_millis(1);
-const BUFFER: usize = 16 << 10;
-const PAUSE: Duration = Duration::from_millis(50);
+const FORWARD_GRACE_PERIOD: Duration = Duration::from_millis(1);
+const BUFFER_BYTES: usize = 16 << 10;
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Retry delay after a rejected password, or when the primary has no free connection slots.
-const SLOW_PAUSE: Duration = Duration::from_secs(1);
+const SLOW_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The time within which a new password reaches both the primary and this pod.
-const NEW_PASSWORD: Duration = Duration::from_secs(120);
+const PASSWORD_PROPAGATION_TIMEOUT: Duration = Duration::from_secs(120);
 /// A login that keeps failing for this long may need an administrator, so it is logged as a warning
 /// at this interval.
-const WORTH_A_WORD: Duration = Duration::from_secs(10);
+const WARN_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Flags for requests that PgBouncer has sent since the last response.
 #[derive(Debug, Default)]
@@ -42,31 +42,31 @@ struct PendingRequests {
 }
 
 /// Accepts and proxies connections from PgBouncer. Never returns.
-pub async fn serve(listener: UnixListener, credentials: Credentials, way: watch::Receiver<Way>) {
+pub async fn serve(listener: UnixListener, authenticator: Authenticator, route: watch::Receiver<Route>) {
     loop {
         match listener.accept().await {
             Ok((client, _)) => {
-                tokio::spawn(carry(client, credentials.clone(), way.clone()));
+                tokio::spawn(proxy_connection(client, authenticator.clone(), route.clone()));
             }
             Err(e) => {
                 // Usually caused by running out of file descriptors, so an immediate retry would
                 // fail too.
                 warn!(error = %e, "the pooler's local proxy to the primary failed to accept a connection from PgBouncer");
-                sleep(PAUSE).await;
+                sleep(RETRY_DELAY).await;
             }
         }
     }
 }
 
-async fn carry(mut client: UnixStream, credentials: Credentials, mut way: watch::Receiver<Way>) {
-    let (packet, role) = match greeting(&mut client).await {
-        Ok(Greeting::Session { packet, role }) => (packet, role),
-        Ok(Greeting::Cancel(packet)) => {
+async fn proxy_connection(mut client: UnixStream, authenticator: Authenticator, mut route: watch::Receiver<Route>) {
+    let (packet, role) = match read_startup_request(&mut client).await {
+        Ok(StartupRequest::Session { packet, role }) => (packet, role),
+        Ok(StartupRequest::Cancel(packet)) => {
             // Sent even while logins are held: the statement runs on the current primary, not on the next one.
-            let primary = way.borrow().to;
+            let primary = route.borrow().primary;
             if let Some(primary) = primary
                 && let Some(server) = connect(primary).await
-                && let Err(e) = credentials.cancel(server, &packet).await
+                && let Err(e) = authenticator.forward_cancel(server, &packet).await
             {
                 debug!(
                     error = format!("{e:#}"),
@@ -77,102 +77,102 @@ async fn carry(mut client: UnixStream, credentials: Credentials, mut way: watch:
         }
         Err(_) => return,
     };
-    let entered = tokio::select! {
-        entered = enter(&credentials, &mut way, &packet, &role) => entered,
+    let login = tokio::select! {
+        login = log_in_with_retries(&authenticator, &mut route, &packet, &role) => login,
         // PgBouncer sends nothing before its login completes, so a finished read means that it gave
         // up.
         _ = client.read_u8() => return,
     };
-    let (mut session, to) = match entered {
-        Ok(Some(entered)) => entered,
+    let (mut session, primary_addr) = match login {
+        Ok(Some(login)) => login,
         Ok(None) => return,
-        Err(words) => {
-            let _ = client.write_all(&words).await;
+        Err(error_response) => {
+            let _ = client.write_all(&error_response).await;
             return;
         }
     };
-    let Session { stream, said } = &mut session;
-    if client.write_all(said).await.is_err() {
+    let ServerSession { stream, startup_response } = &mut session;
+    if client.write_all(startup_response).await.is_err() {
         return;
     }
-    let (mut asks, mut hears) = client.split();
-    let (mut answers, mut takes) = split(stream);
-    let asked = PendingRequests::default();
+    let (mut client_reader, mut client_writer) = client.split();
+    let (mut server_reader, mut server_writer) = split(stream);
+    let pending = PendingRequests::default();
     tokio::select! {
-        _ = pass_on(&mut asks, &mut takes, &asked) => {}
-        () = repeat(&mut answers, &mut hears, &asked) => {}
-        _ = way.wait_for(|way| way.to != Some(to)) => {}
+        _ = forward_requests(&mut client_reader, &mut server_writer, &pending) => {}
+        () = forward_responses(&mut server_reader, &mut client_writer, &pending) => {}
+        _ = route.wait_for(|route| route.primary != Some(primary_addr)) => {}
     }
 }
 
 /// Logs in to the primary, retrying transient failures, and returns the session and the primary's
 /// address. Returns `None` if the pooler is shutting down. An error is an encoded `ErrorResponse`
 /// to forward to PgBouncer.
-async fn enter(
-    credentials: &Credentials,
-    way: &mut watch::Receiver<Way>,
+async fn log_in_with_retries(
+    authenticator: &Authenticator,
+    route: &mut watch::Receiver<Route>,
     packet: &[u8],
     role: &str,
-) -> Result<Option<(Session, SocketAddr)>, Vec<u8>> {
-    let begun = Instant::now();
-    let mut said = begun;
+) -> Result<Option<(ServerSession, SocketAddr)>, Vec<u8>> {
+    let start = Instant::now();
+    let mut last_warning = start;
     loop {
-        let Some((server, to)) = reach(way).await else {
+        let Some((server, address)) = connect_to_primary(route).await else {
             return Ok(None);
         };
-        let (why, pause) = match credentials.log_in(server, packet, role).await {
+        let (error, delay) = match authenticator.log_in(server, packet, role).await {
             // The pools may already have been reported as drained.
-            Ok(_) if way.borrow().leaves => (anyhow!("a switchover began during the login"), PAUSE),
-            Ok(session) => return Ok(Some((session, to))),
-            Err(Failed::Password(words)) if begun.elapsed() >= NEW_PASSWORD => return Err(words),
-            Err(Failed::Password(_)) => (
+            Ok(_) if route.borrow().switchover_pending => (anyhow!("a switchover began during the login"), RETRY_DELAY),
+            Ok(session) => return Ok(Some((session, address))),
+            Err(LoginError::InvalidPassword(error_response)) if start.elapsed() >= PASSWORD_PROPAGATION_TIMEOUT => return Err(error_response),
+            Err(LoginError::InvalidPassword(_)) => (
                 anyhow!(
                     "the primary rejected the password, possibly because a password change is still \
                  propagating"
                 ),
-                SLOW_PAUSE,
+                SLOW_RETRY_DELAY,
             ),
-            Err(Failed::Refused(words)) => return Err(words),
-            Err(Failed::Full) => (
+            Err(LoginError::Rejected(error_response)) => return Err(error_response),
+            Err(LoginError::TooManyConnections) => (
                 anyhow!("the primary has no free connection slots"),
-                SLOW_PAUSE,
+                SLOW_RETRY_DELAY,
             ),
-            Err(Failed::Unreached(e)) => (e, PAUSE),
+            Err(LoginError::Transient(e)) => (e, RETRY_DELAY),
         };
-        if said.elapsed() >= WORTH_A_WORD {
-            said = Instant::now();
+        if last_warning.elapsed() >= WARN_INTERVAL {
+            last_warning = Instant::now();
             warn!(
-                error = format!("{why:#}"),
+                error = format!("{error:#}"),
                 "failed to log in to the primary, clients are waiting"
             );
         } else {
             debug!(
-                error = format!("{why:#}"),
+                error = format!("{error:#}"),
                 "failed to log in to the primary, will retry"
             );
         }
-        sleep(pause).await;
+        sleep(delay).await;
     }
 }
 
 /// Forwards PgBouncer's requests to PostgreSQL, and flags them in `pending`.
-async fn pass_on(
+async fn forward_requests(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
-    asked: &PendingRequests,
+    pending: &PendingRequests,
 ) -> io::Result<()> {
-    let mut buffer = vec![0; BUFFER];
+    let mut buffer = vec![0; BUFFER_BYTES];
     loop {
         let length = from.read(&mut buffer).await?;
         if length == 0 {
             return Ok(());
         }
         let request = buffer.get(..length).unwrap_or_default();
-        asked.any.store(true, Ordering::Relaxed);
+        pending.any.store(true, Ordering::Relaxed);
         // PgBouncer writes the reset query in one piece, and sends nothing more until it has the response.
         let query = request.strip_suffix(b"\0").unwrap_or_default();
         if query.ends_with(RESET_MARKER.as_bytes()) {
-            asked.reset.store(true, Ordering::Relaxed);
+            pending.reset.store(true, Ordering::Relaxed);
         }
         to.write_all(request).await?;
         to.flush().await?;
@@ -183,52 +183,52 @@ async fn pass_on(
 ///
 /// If it ends right after a response, the return is delayed briefly. Otherwise PgBouncer would
 /// treat the client that got the response as still waiting, and disconnect it.
-async fn repeat(
+async fn forward_responses(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
-    asked: &PendingRequests,
+    pending: &PendingRequests,
 ) {
-    let (mut buffer, mut all) = (vec![0; BUFFER], Said::default());
-    let mut last = Instant::now();
+    let (mut buffer, mut filter) = (vec![0; BUFFER_BYTES], TerminationFilter::default());
+    let mut last_forwarded = Instant::now();
     while let Ok(length @ 1..) = from.read(&mut buffer).await {
-        if asked.any.swap(false, Ordering::Relaxed) {
-            all.note_statement();
+        if pending.any.swap(false, Ordering::Relaxed) {
+            filter.record_statement();
         }
-        if asked.reset.swap(false, Ordering::Relaxed) {
-            all.note_reset();
+        if pending.reset.swap(false, Ordering::Relaxed) {
+            filter.record_reset();
         }
-        let repeated = all.repeated(buffer.get(..length).unwrap_or_default());
-        let said = buffer.get(..repeated).unwrap_or_default();
-        if !said.is_empty() {
-            if to.write_all(said).await.is_err() {
+        let forward_len = filter.forwardable_len(buffer.get(..length).unwrap_or_default());
+        let response = buffer.get(..forward_len).unwrap_or_default();
+        if !response.is_empty() {
+            if to.write_all(response).await.is_err() {
                 return;
             }
-            last = Instant::now();
+            last_forwarded = Instant::now();
         }
-        if repeated < length {
+        if forward_len < length {
             break;
         }
     }
     // Even a zero-length sleep takes a millisecond or two, in which PgBouncer could assign the dead
     // session to a client.
-    if let Some(rest) = MOMENT.checked_sub(last.elapsed()) {
-        sleep(rest).await;
+    if let Some(remaining) = FORWARD_GRACE_PERIOD.checked_sub(last_forwarded.elapsed()) {
+        sleep(remaining).await;
     }
 }
 
 /// Waits for a primary and connects to it. Returns `None` if the pooler is shutting down.
-async fn reach(way: &mut watch::Receiver<Way>) -> Option<(TcpStream, SocketAddr)> {
+async fn connect_to_primary(route: &mut watch::Receiver<Route>) -> Option<(TcpStream, SocketAddr)> {
     loop {
-        let to = way.wait_for(|way| way.open).await.ok()?.to?;
-        if let Some(stream) = connect(to).await {
-            return Some((stream, to));
+        let address = route.wait_for(|route| route.accepting).await.ok()?.primary?;
+        if let Some(stream) = connect(address).await {
+            return Some((stream, address));
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
-async fn connect(to: SocketAddr) -> Option<TcpStream> {
-    let stream = timeout(CONNECT, TcpStream::connect(to)).await.ok()?.ok()?;
+async fn connect(address: SocketAddr) -> Option<TcpStream> {
+    let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await.ok()?.ok()?;
     // The protocol consists of small messages that each wait for a response.
     let _ = stream.set_nodelay(true);
     Some(stream)
@@ -241,40 +241,40 @@ mod tests {
 
     /// After a failed login, PgBouncer would reject the next client.
     #[tokio::test]
-    async fn a_login_that_dies_is_begun_again_and_pgbouncer_only_waits() {
+    async fn retries_dropped_login_while_pgbouncer_waits() {
         let primary = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (_says, way) = watch::channel(Way {
-            to: Some(primary.local_addr().unwrap()),
-            open: true,
-            leaves: false,
+        let (_route_tx, route) = watch::channel(Route {
+            primary: Some(primary.local_addr().unwrap()),
+            accepting: true,
+            switchover_pending: false,
         });
-        let nowhere = || "/nonexistent".into();
-        let credentials = Credentials {
-            server: "s-rw".to_owned(),
-            tls: nowhere(),
-            app: nowhere(),
-            roles: nowhere(),
+        let missing_path = || "/nonexistent".into();
+        let authenticator = Authenticator {
+            server_name: "s-rw".to_owned(),
+            tls_dir: missing_path(),
+            app_secret_dir: missing_path(),
+            roles_dir: missing_path(),
         };
         let (mut pgbouncer, client) = UnixStream::pair().unwrap();
-        tokio::spawn(carry(client, credentials, way));
+        tokio::spawn(proxy_connection(client, authenticator, route));
         let packet = b"\0\0\0\x12\0\x03\0\0user\0app\0\0";
         pgbouncer.write_all(packet).await.unwrap();
         for _ in 0..3 {
             drop(primary.accept().await.unwrap());
         }
-        let told = timeout(PAUSE, pgbouncer.read_u8()).await;
-        assert!(told.is_err(), "{told:?}");
+        let response = timeout(RETRY_DELAY, pgbouncer.read_u8()).await;
+        assert!(response.is_err(), "{response:?}");
     }
 
     /// Until PgBouncer sees the close, it assigns the session to clients, which then get an error.
     #[tokio::test]
-    async fn the_end_of_an_idle_session_is_told_without_a_pause() {
-        let (postgres, mut answers) = tokio::io::duplex(64);
-        let (mut hears, asked) = (tokio::io::sink(), PendingRequests::default());
-        let mut repeats = std::pin::pin!(repeat(&mut answers, &mut hears, &asked));
-        assert!(timeout(MOMENT * 2, &mut repeats).await.is_err());
+    async fn closes_idle_session_without_delay() {
+        let (postgres, mut server_reader) = tokio::io::duplex(64);
+        let (mut client_writer, pending) = (tokio::io::sink(), PendingRequests::default());
+        let mut forwarding = std::pin::pin!(forward_responses(&mut server_reader, &mut client_writer, &pending));
+        assert!(timeout(FORWARD_GRACE_PERIOD * 2, &mut forwarding).await.is_err());
         drop(postgres);
-        let mut now = std::task::Context::from_waker(std::task::Waker::noop());
-        assert!(repeats.poll(&mut now).is_ready());
+        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+        assert!(forwarding.poll(&mut context).is_ready());
     }
 }

@@ -25,21 +25,21 @@ use tracing::info;
 
 use domicile_api::pooling::{PRIMARY, PrimaryWord};
 
-use crate::way::{Heard, Way};
+use crate::way::{InstanceStatuses, Route};
 
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout for a DNS lookup, and for a poll including its connection setup.
-const PATIENCE: Duration = Duration::from_secs(1);
-const LARGEST: usize = 4096;
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_RESPONSE_BYTES: usize = 4096;
 /// Interval at which the list of instances is read again.
-const LIST: Duration = Duration::from_secs(5);
+const LIST_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The source of the instances' addresses.
 #[derive(Clone, Debug)]
 pub struct InstanceList {
     /// The mounted Secret key `hosts`: comma-separated host names with PostgreSQL's port.
     pub file: PathBuf,
-    pub http: u16,
+    pub http_port: u16,
 }
 
 impl InstanceList {
@@ -54,12 +54,12 @@ impl InstanceList {
 /// The ID and drain state that this pooler reports with each poll. During a switchover, the primary
 /// waits until all poolers have paused.
 #[derive(Clone, Debug)]
-pub struct Asker {
+pub struct PoolerIdentity {
     id: u64,
     paused: Arc<AtomicBool>,
 }
 
-impl Default for Asker {
+impl Default for PoolerIdentity {
     fn default() -> Self {
         Self {
             id: RandomState::new().hash_one(()),
@@ -68,100 +68,100 @@ impl Default for Asker {
     }
 }
 
-impl Asker {
+impl PoolerIdentity {
     /// Records whether the pools are drained: all transactions have ended, and no new ones start.
-    pub fn note_paused(&self, paused: bool) {
+    pub fn set_paused(&self, paused: bool) {
         self.paused.store(paused, Ordering::Relaxed);
     }
 
-    fn question(&self) -> String {
+    fn poll_path(&self) -> String {
         let paused = self.paused.load(Ordering::Relaxed);
         format!("{PRIMARY}?pooler={}&paused={paused}", self.id)
     }
 }
 
 /// The result of polling one instance.
-struct Answer {
+struct PollResult {
     instance: String,
-    at: SocketAddr,
-    word: Option<(PrimaryWord, Instant)>,
+    address: SocketAddr,
+    status: Option<(PrimaryWord, Instant)>,
 }
 
 /// Polls the instances and keeps `route` up to date. Returns only if the list of instances cannot
 /// be read at startup.
-pub async fn follow(list: InstanceList, me: Asker, way: watch::Sender<Way>) -> anyhow::Result<()> {
-    let (answers, mut incoming) = mpsc::channel(64);
-    let mut asked: BTreeMap<String, tokio::task::AbortHandle> = BTreeMap::new();
+pub async fn track_primary(list: InstanceList, identity: PoolerIdentity, route: watch::Sender<Route>) -> anyhow::Result<()> {
+    let (results, mut incoming) = mpsc::channel(64);
+    let mut pollers: BTreeMap<String, tokio::task::AbortHandle> = BTreeMap::new();
     let mut tasks = JoinSet::new();
-    let mut heard = Heard::default();
-    let (mut look, mut tick) = (interval(LIST), interval(PAUSE));
-    let mut known = list.read()?;
+    let mut statuses = InstanceStatuses::default();
+    let (mut refresh, mut tick) = (interval(LIST_REFRESH_INTERVAL), interval(POLL_INTERVAL));
+    let mut hosts = list.read()?;
     loop {
         tokio::select! {
-            answer = incoming.recv() => if let Some(Answer { instance, at, word }) = answer
+            answer = incoming.recv() => if let Some(PollResult { instance, address, status }) = answer
                 // Ignore a late result from an instance that has left the store.
-                && asked.contains_key(&instance)
+                && pollers.contains_key(&instance)
             {
-                heard.note(&instance, at, word);
+                statuses.record(&instance, address, status);
             },
             _ = tick.tick() => {}
-            _ = look.tick() => {
+            _ = refresh.tick() => {
                 // The file may be missing while the Secret is being updated.
-                known = list.read().unwrap_or(known);
-                asked.retain(|name, task| {
-                    let stays = known.contains(name);
-                    if !stays {
+                hosts = list.read().unwrap_or(hosts);
+                pollers.retain(|name, task| {
+                    let listed = hosts.contains(name);
+                    if !listed {
                         task.abort();
                     }
-                    stays
+                    listed
                 });
-                heard.keep(&known);
-                for name in known.iter().filter(|name| !asked.contains_key(*name)).cloned().collect::<Vec<_>>() {
-                    let task = tasks.spawn(ask_for_ever(name.clone(), list.http, me.clone(), answers.clone()));
-                    asked.insert(name, task);
+                statuses.retain(&hosts);
+                for name in hosts.iter().filter(|name| !pollers.contains_key(*name)).cloned().collect::<Vec<_>>() {
+                    let task = tasks.spawn(poll_loop(name.clone(), list.http_port, identity.clone(), results.clone()));
+                    pollers.insert(name, task);
                 }
             }
         }
-        way.send_if_modified(|before| {
-            let now = heard.way(*before, Instant::now());
-            let changed = now != *before;
-            if now.to != before.to {
+        route.send_if_modified(|current| {
+            let updated = statuses.route(*current, Instant::now());
+            let changed = updated != *current;
+            if updated.primary != current.primary {
                 info!(
-                    to = now.to.map(tracing::field::display),
+                    to = updated.primary.map(tracing::field::display),
                     "primary changed, updating the route for new connections"
                 );
             }
-            *before = now;
+            *current = updated;
             changed
         });
     }
 }
 
 /// Polls one instance in a loop, and reuses the connection until a poll fails.
-async fn ask_for_ever(instance: String, http: u16, me: Asker, answers: mpsc::Sender<Answer>) {
+async fn poll_loop(instance: String, http_port: u16, identity: PoolerIdentity, results: mpsc::Sender<PollResult>) {
     loop {
-        let Ok(Ok(Some(at))) = timeout(PATIENCE, resolve(&instance)).await else {
-            sleep(PAUSE).await;
+        let Ok(Ok(Some(address))) = timeout(POLL_TIMEOUT, resolve(&instance)).await else {
+            sleep(POLL_INTERVAL).await;
             continue;
         };
         let mut connection = None;
         loop {
-            let word = timeout(
-                PATIENCE,
-                ask(&mut connection, SocketAddr::new(at.ip(), http), &me),
+            let status = timeout(
+                POLL_TIMEOUT,
+                fetch_status(&mut connection, SocketAddr::new(address.ip(), http_port), &identity),
             )
             .await;
-            let word = word
+            let status = status
                 .ok()
                 .and_then(Result::ok)
-                .map(|word| (word, Instant::now()));
-            let lost = word.is_none();
+                .map(|status| (status, Instant::now()));
+            let failed = status.is_none();
             let instance = instance.clone();
-            if answers.send(Answer { instance, at, word }).await.is_err() {
+            if results.send(PollResult { instance, address, status }).await.is_err() {
                 return;
             }
-            sleep(PAUSE).await;
-            if lost {
+            sleep(POLL_INTERVAL).await;
+            if failed {
                 // Resolve the name again, because the instance may have a new address.
                 break;
             }
@@ -173,15 +173,15 @@ async fn resolve(host: &str) -> std::io::Result<Option<SocketAddr>> {
     Ok(lookup_host(host).await?.next())
 }
 
-async fn ask(
+async fn fetch_status(
     connection: &mut Option<SendRequest<Body>>,
-    to: SocketAddr,
-    me: &Asker,
+    address: SocketAddr,
+    identity: &PoolerIdentity,
 ) -> anyhow::Result<PrimaryWord> {
     let mut sender = match connection.take().filter(|sender| !sender.is_closed()) {
         Some(sender) => sender,
         None => {
-            let stream = TcpStream::connect(to).await?;
+            let stream = TcpStream::connect(address).await?;
             let (sender, task) = handshake::<_, Body>(TokioIo::new(stream)).await?;
             // The task ends when the sender is dropped.
             tokio::spawn(task);
@@ -189,8 +189,8 @@ async fn ask(
         }
     };
     sender.ready().await?;
-    let request = Request::get(me.question())
-        .header(header::HOST, to.to_string())
+    let request = Request::get(identity.poll_path())
+        .header(header::HOST, address.to_string())
         .body(Body::empty())?;
     let response = sender.send_request(request).await?;
     ensure!(
@@ -198,7 +198,7 @@ async fn ask(
         "the instance returned HTTP status {}",
         response.status()
     );
-    let body = to_bytes(Body::new(response.into_body()), LARGEST).await?;
+    let body = to_bytes(Body::new(response.into_body()), MAX_RESPONSE_BYTES).await?;
     *connection = Some(sender);
     Ok(serde_json::from_slice(&body)?)
 }

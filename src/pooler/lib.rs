@@ -35,18 +35,18 @@ use tokio::time::{interval, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use configuration::{PoolSettings, Version};
-use console::Console;
+use configuration::{PoolSettings, PgBouncerVersion};
+use console::AdminConsole;
 use domicile_api::names::{HTTP_PORT, POSTGRES_PORT, env, paths};
 use domicile_shared::http::serve_routes;
 use domicile_shared::tls::Certificate;
-use instances::{Asker, InstanceList};
-use process::Program;
+use instances::{PoolerIdentity, InstanceList};
+use process::PgBouncerBinary;
 
-const FILES: Duration = Duration::from_secs(5);
+const SECRET_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Time for the Service to stop sending clients to this pod. Kubernetes gives no signal when that
 /// has happened.
-const FAREWELL: Duration = Duration::from_secs(3);
+const SHUTDOWN_DELAY: Duration = Duration::from_secs(3);
 
 /// Settings of a pooler.
 #[derive(Clone, Debug, clap::Args)]
@@ -99,103 +99,103 @@ pub struct Args {
 pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     let http = TcpListener::bind(args.http).await;
     let http = http.with_context(|| format!("failed to listen on {}", args.http))?;
-    let place = args.run_dir.join("door");
-    let door = open_door(&place)?;
-    process::allow_open_files();
-    let program = Program::find(args.pgbouncer.clone()).await?;
-    let version = program.version;
+    let proxy_dir = args.run_dir.join("door");
+    let proxy_listener = bind_proxy_socket(&proxy_dir)?;
+    process::raise_open_file_limit();
+    let pgbouncer = PgBouncerBinary::find(args.pgbouncer.clone()).await?;
+    let version = pgbouncer.version;
     info!(%version, "found PgBouncer");
     for defect in version.defects() {
         warn!(%version, "PgBouncer is outdated: {defect}; use a newer spec.pooler.image");
     }
-    process::write_users(&args.app, &args.roles, &args.run_dir)?;
-    let peering = version >= Version::PEERING && !args.peers.is_empty();
+    process::write_auth_file(&args.app, &args.roles, &args.run_dir)?;
+    let peering = version >= PgBouncerVersion::PEERING && !args.peers.is_empty();
     let settings = PoolSettings {
         version,
-        door: &place,
+        proxy_dir: &proxy_dir,
         listen: args.listen,
         connections: args.connections,
-        run: &args.run_dir,
-        tls: &args.tls,
+        run_dir: &args.run_dir,
+        tls_dir: &args.tls,
         peer_id: args.address.filter(|_| peering).map(peers::derive_id),
         ignored_parameters: &args.ignore_startup_parameters,
         tracked_parameters: &args.track_extra_parameters,
     };
-    let mut child = program.start(&settings)?;
-    let console = Console {
-        run: args.run_dir.clone(),
+    let mut child = pgbouncer.start(&settings)?;
+    let console = AdminConsole {
+        socket_dir: args.run_dir.clone(),
         port: args.listen.port(),
     };
-    let (says, way) = watch::channel(way::Way::default());
+    let (route_tx, route) = watch::channel(way::Route::default());
     let list = InstanceList {
         file: args.app.join("hosts"),
-        http: args.instances_http,
+        http_port: args.instances_http,
     };
-    let credentials = login::Credentials {
-        server: args.server.clone(),
-        tls: args.tls.clone(),
-        app: args.app.clone(),
-        roles: args.roles.clone(),
+    let authenticator = login::Authenticator {
+        server_name: args.server.clone(),
+        tls_dir: args.tls.clone(),
+        app_secret_dir: args.app.clone(),
+        roles_dir: args.roles.clone(),
     };
-    let me = Asker::default();
+    let identity = PoolerIdentity::default();
     let (set_discovered, discovered) = watch::channel(false);
-    let others = async {
+    let services = async {
         tokio::join!(
-            door::serve(door, credentials, way.clone()),
+            door::serve(proxy_listener, authenticator, route.clone()),
             console
                 .clone()
-                .drain_for_switchovers(me.clone(), way.clone()),
+                .drain_for_switchovers(identity.clone(), route.clone()),
             serve_routes(
                 http,
-                ports::router(console.clone(), way.clone(), discovered, stop.clone())
+                ports::router(console.clone(), route.clone(), discovered, stop.clone())
             ),
-            follow_secrets(&args, &console),
-            peers::follow(&args.peers, &settings, &console, set_discovered),
+            reload_on_secret_changes(&args, &console),
+            peers::sync_peers(&args.peers, &settings, &console, set_discovered),
         )
     };
-    let told = async {
+    let shutdown = async {
         stop.cancelled().await;
         info!("received a shutdown signal");
-        sleep(FAREWELL).await;
+        sleep(SHUTDOWN_DELAY).await;
     };
-    let (mut others, mut follow) = (
-        pin!(others),
-        pin!(instances::follow(list, me.clone(), says)),
+    let (mut services, mut poller) = (
+        pin!(services),
+        pin!(instances::track_primary(list, identity.clone(), route_tx)),
     );
     tokio::select! {
-        ended = child.wait() => bail!("PgBouncer exited unexpectedly: {}", ended?),
-        lost = &mut follow => return lost,
-        _ = &mut others => {}
-        () = told => {}
+        status = child.wait() => bail!("PgBouncer exited unexpectedly: {}", status?),
+        result = &mut poller => return result,
+        _ = &mut services => {}
+        () = shutdown => {}
     }
     // Keep all tasks running until the transactions in progress have finished.
     tokio::select! {
-        () = process::end(child) => {}
-        _ = follow => {}
-        _ = others => {}
+        () = process::shut_down(child) => {}
+        _ = poller => {}
+        _ = services => {}
     }
     Ok(())
 }
 
 /// Binds the Unix socket through which PgBouncer reaches the primary. It is not reachable from
 /// outside the pod.
-fn open_door(place: &Path) -> anyhow::Result<UnixListener> {
-    std::fs::create_dir_all(place)
-        .with_context(|| format!("failed to create directory {}", place.display()))?;
-    let socket = place.join(format!(".s.PGSQL.{POSTGRES_PORT}"));
+fn bind_proxy_socket(dir: &Path) -> anyhow::Result<UnixListener> {
+    std::fs::create_dir_all(dir)
+        .with_context(|| format!("failed to create directory {}", dir.display()))?;
+    let socket = dir.join(format!(".s.PGSQL.{POSTGRES_PORT}"));
     // Remove a stale socket, because the directory can outlive a container.
     let _ = std::fs::remove_file(&socket);
     UnixListener::bind(&socket).with_context(|| format!("failed to listen on {}", socket.display()))
 }
 
 /// Reloads PgBouncer whenever the mounted passwords or certificates change. Never returns.
-async fn follow_secrets(args: &Args, console: &Console) {
-    let read = || Certificate::read(&args.tls).ok().flatten();
-    let (mut certificate, mut look) = (read(), interval(FILES));
+async fn reload_on_secret_changes(args: &Args, console: &AdminConsole) {
+    let read_certificate = || Certificate::read(&args.tls).ok().flatten();
+    let (mut certificate, mut ticker) = (read_certificate(), interval(SECRET_POLL_INTERVAL));
     loop {
-        look.tick().await;
-        let users = match process::write_users(&args.app, &args.roles, &args.run_dir) {
-            Ok(new) => new,
+        ticker.tick().await;
+        let users_changed = match process::write_auth_file(&args.app, &args.roles, &args.run_dir) {
+            Ok(changed) => changed,
             Err(e) => {
                 warn!(
                     error = format!("{e:#}"),
@@ -204,12 +204,12 @@ async fn follow_secrets(args: &Args, console: &Console) {
                 false
             }
         };
-        let now = read();
-        if !users && (now.is_none() || now == certificate) {
+        let latest = read_certificate();
+        if !users_changed && (latest.is_none() || latest == certificate) {
             continue;
         }
-        match console.order("RELOAD").await {
-            Ok(_) => certificate = now,
+        match console.execute("RELOAD").await {
+            Ok(_) => certificate = latest,
             Err(e) => warn!(error = format!("{e:#}"), "failed to reload PgBouncer"),
         }
     }

@@ -26,19 +26,19 @@ use tokio_rustls::client::TlsStream;
 use crate::process;
 use domicile_shared::postgres::client_config;
 
-const PATIENCE: Duration = Duration::from_secs(3);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Size limit of one protocol message, and of the whole startup response.
-const LIMIT: usize = 64 << 10;
+const MAX_MESSAGE_BYTES: usize = 64 << 10;
 
 /// Request codes that take the place of the protocol version (see "Message Formats" in the
 /// PostgreSQL manual).
-const CANCEL: u32 = 80_877_102;
-const TLS: u32 = 80_877_103;
-const GSS: u32 = 80_877_104;
+const CANCEL_REQUEST_CODE: u32 = 80_877_102;
+const SSL_REQUEST_CODE: u32 = 80_877_103;
+const GSSENC_REQUEST_CODE: u32 = 80_877_104;
 
 /// The first message that PgBouncer sends on a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Greeting {
+pub enum StartupRequest {
     /// A `StartupMessage`, which requests a session.
     Session {
         /// The raw message.
@@ -52,19 +52,19 @@ pub enum Greeting {
 
 /// Reads PgBouncer's first message, declining any request for encryption. Fails on a protocol
 /// violation.
-pub async fn greeting(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<Greeting> {
+pub async fn read_startup_request(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<StartupRequest> {
     loop {
         let mut packet = stream.read_u32().await?.to_be_bytes().to_vec();
-        let rest = u32::from_be_bytes(*packet.first_chunk().unwrap_or(&[0; 4])).saturating_sub(4);
-        packet.extend(body(stream, rest).await?);
-        let code = packet.get(4..).and_then(|rest| rest.first_chunk().copied());
+        let body_len = u32::from_be_bytes(*packet.first_chunk().unwrap_or(&[0; 4])).saturating_sub(4);
+        packet.extend(read_body(stream, body_len).await?);
+        let code = packet.get(4..).and_then(|body_len| body_len.first_chunk().copied());
         match code.map(u32::from_be_bytes) {
             // The connection uses a Unix socket within the pod, so it needs no encryption.
-            Some(TLS | GSS) => stream.write_all(b"N").await?,
-            Some(CANCEL) => return Ok(Greeting::Cancel(packet)),
+            Some(SSL_REQUEST_CODE | GSSENC_REQUEST_CODE) => stream.write_all(b"N").await?,
+            Some(CANCEL_REQUEST_CODE) => return Ok(StartupRequest::Cancel(packet)),
             Some(_) => {
-                let role = role(&packet).ok_or(io::ErrorKind::InvalidData)?;
-                return Ok(Greeting::Session { packet, role });
+                let role = parse_user(&packet).ok_or(io::ErrorKind::InvalidData)?;
+                return Ok(StartupRequest::Session { packet, role });
             }
             None => return Err(io::ErrorKind::InvalidData.into()),
         }
@@ -72,9 +72,9 @@ pub async fn greeting(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io:
 }
 
 /// Returns the `user` parameter of a `StartupMessage`.
-fn role(packet: &[u8]) -> Option<String> {
-    let mut words = packet.get(8..)?.split(|b| *b == 0);
-    while let (Some(name), Some(value)) = (words.next(), words.next()) {
+fn parse_user(packet: &[u8]) -> Option<String> {
+    let mut fields = packet.get(8..)?.split(|b| *b == 0);
+    while let (Some(name), Some(value)) = (fields.next(), fields.next()) {
         if name == b"user" {
             return String::from_utf8(value.to_vec()).ok();
         }
@@ -82,9 +82,9 @@ fn role(packet: &[u8]) -> Option<String> {
     None
 }
 
-async fn body(stream: &mut (impl AsyncRead + Unpin), length: u32) -> io::Result<Vec<u8>> {
+async fn read_body(stream: &mut (impl AsyncRead + Unpin), length: u32) -> io::Result<Vec<u8>> {
     let length = usize::try_from(length).unwrap_or(usize::MAX);
-    if length > LIMIT {
+    if length > MAX_MESSAGE_BYTES {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
             "protocol message exceeds the size limit",
@@ -97,51 +97,51 @@ async fn body(stream: &mut (impl AsyncRead + Unpin), length: u32) -> io::Result<
 
 /// An authenticated session that is ready for its first statement.
 #[derive(Debug)]
-pub struct Session {
+pub struct ServerSession {
     pub stream: TlsStream<TcpStream>,
     /// PostgreSQL's raw startup messages, to be forwarded to PgBouncer.
-    pub said: Vec<u8>,
+    pub startup_response: Vec<u8>,
 }
 
 /// Why a login failed.
 #[derive(Debug)]
-pub enum Failed {
+pub enum LoginError {
     /// The login was rejected, with this encoded `ErrorResponse`.
-    Refused(Vec<u8>),
+    Rejected(Vec<u8>),
     /// The password was rejected, with this encoded `ErrorResponse`. A new password may not have
     /// reached both sides yet.
-    Password(Vec<u8>),
+    InvalidPassword(Vec<u8>),
     /// The role or the server is at its connection limit. Another pooler will soon release idle
     /// connections.
-    Full,
+    TooManyConnections,
     /// A failure that a retry may resolve.
-    Unreached(anyhow::Error),
+    Transient(anyhow::Error),
 }
 
-impl<E: Into<anyhow::Error>> From<E> for Failed {
+impl<E: Into<anyhow::Error>> From<E> for LoginError {
     fn from(e: E) -> Self {
-        Self::Unreached(e.into())
+        Self::Transient(e.into())
     }
 }
 
 /// Verifies the primary's certificate and logs in with the mounted passwords.
 #[derive(Clone, Debug)]
-pub struct Credentials {
+pub struct Authenticator {
     /// The name that every instance's certificate contains.
-    pub server: String,
+    pub server_name: String,
     /// Directory with ca.crt.
-    pub tls: PathBuf,
+    pub tls_dir: PathBuf,
     /// Mount path of the application Secret.
-    pub app: PathBuf,
+    pub app_secret_dir: PathBuf,
     /// Directory with the passwords of declared roles, one file per role.
-    pub roles: PathBuf,
+    pub roles_dir: PathBuf,
 }
 
-impl Credentials {
+impl Authenticator {
     /// Negotiates TLS on a new connection to PostgreSQL.
-    async fn secure(&self, mut stream: TcpStream) -> anyhow::Result<TlsStream<TcpStream>> {
+    async fn start_tls(&self, mut stream: TcpStream) -> anyhow::Result<TlsStream<TcpStream>> {
         // Read the CA bundle for each connection, because it can be rotated at any time.
-        let ca = std::fs::read(self.tls.join("ca.crt")).context("failed to read ca.crt")?;
+        let ca = std::fs::read(self.tls_dir.join("ca.crt")).context("failed to read ca.crt")?;
         let config = client_config(Some(&ca), None).map_err(anyhow::Error::msg)?;
         let mut request = BytesMut::new();
         frontend::ssl_request(&mut request);
@@ -150,23 +150,23 @@ impl Credentials {
             stream.read_u8().await? == b'S',
             "the PostgreSQL server does not support TLS"
         );
-        let server = ServerName::try_from(self.server.clone())?;
+        let server = ServerName::try_from(self.server_name.clone())?;
         let connector = TlsConnector::from(Arc::<ClientConfig>::new(config));
         Ok(connector.connect(server, stream).await?)
     }
 
     /// Forwards a cancel request and waits until the server has processed it. PgBouncer reuses the
     /// session afterwards, so a late cancellation would hit another client's statement.
-    pub async fn cancel(&self, stream: TcpStream, packet: &[u8]) -> anyhow::Result<()> {
-        let told = async {
-            let mut stream = self.secure(stream).await?;
+    pub async fn forward_cancel(&self, stream: TcpStream, packet: &[u8]) -> anyhow::Result<()> {
+        let exchange = async {
+            let mut stream = self.start_tls(stream).await?;
             stream.write_all(packet).await?;
             stream.flush().await?;
             // The server acknowledges by closing the connection.
             let _ = stream.read_u8().await;
             Ok(())
         };
-        timeout(PATIENCE, told).await?
+        timeout(LOGIN_TIMEOUT, exchange).await?
     }
 
     /// Logs in as `role`, using PgBouncer's startup packet.
@@ -175,65 +175,65 @@ impl Credentials {
         stream: TcpStream,
         packet: &[u8],
         role: &str,
-    ) -> Result<Session, Failed> {
-        timeout(PATIENCE, self.enter(stream, packet, role)).await?
+    ) -> Result<ServerSession, LoginError> {
+        timeout(LOGIN_TIMEOUT, self.authenticate(stream, packet, role)).await?
     }
 
-    async fn enter(&self, stream: TcpStream, packet: &[u8], role: &str) -> Result<Session, Failed> {
-        let passwords = process::passwords(&self.app, &self.roles)?;
+    async fn authenticate(&self, stream: TcpStream, packet: &[u8], role: &str) -> Result<ServerSession, LoginError> {
+        let passwords = process::read_passwords(&self.app_secret_dir, &self.roles_dir)?;
         let Some(password) = passwords.get(role) else {
-            return Err(Failed::Refused(refusal(
+            return Err(LoginError::Rejected(encode_login_rejection(
                 "the role is no longer declared in the store",
             )));
         };
-        let mut stream = self.secure(stream).await?;
+        let mut stream = self.start_tls(stream).await?;
         stream.write_all(packet).await?;
         stream.flush().await?;
-        let (mut said, mut scram) = (Vec::new(), None);
+        let (mut startup_response, mut scram) = (Vec::new(), None);
         loop {
             let kind = stream.read_u8().await?;
             let length = stream.read_u32().await?;
-            let body = body(&mut stream, length.saturating_sub(4)).await?;
+            let body = read_body(&mut stream, length.saturating_sub(4)).await?;
             let frame = || [&[kind][..], &length.to_be_bytes(), &body].concat();
             match kind {
                 b'R' => {
-                    if let Some(answer) = prove(&mut scram, password, &body)? {
-                        stream.write_all(&answer).await?;
+                    if let Some(response) = scram_step(&mut scram, password, &body)? {
+                        stream.write_all(&response).await?;
                         stream.flush().await?;
                     } else if body == [0; 4] {
-                        said.extend(frame());
+                        startup_response.extend(frame());
                     }
                 }
-                b'E' if is_passing(&body) => {
+                b'E' if is_transient_error(&body) => {
                     return Err(anyhow::anyhow!(
                         "the PostgreSQL server is starting up or shutting down"
                     )
                     .into());
                 }
-                b'E' if has_field(&body, b"C53300") => return Err(Failed::Full),
-                b'E' if has_field(&body, b"C28P01") => return Err(Failed::Password(frame())),
-                b'E' => return Err(Failed::Refused(frame())),
+                b'E' if has_field(&body, b"C53300") => return Err(LoginError::TooManyConnections),
+                b'E' if has_field(&body, b"C28P01") => return Err(LoginError::InvalidPassword(frame())),
+                b'E' => return Err(LoginError::Rejected(frame())),
                 // The server is a former primary, or has not been promoted yet.
                 b'S' if body == *b"in_hot_standby\0on\0" => {
                     return Err(anyhow::anyhow!("the PostgreSQL server is a standby").into());
                 }
-                _ => said.extend(frame()),
+                _ => startup_response.extend(frame()),
             }
-            if said.len() > LIMIT {
+            if startup_response.len() > MAX_MESSAGE_BYTES {
                 return Err(anyhow::anyhow!(
                     "the startup response of the PostgreSQL server exceeds the size limit"
                 )
                 .into());
             }
             if kind == b'Z' {
-                return Ok(Session { stream, said });
+                return Ok(ServerSession { stream, startup_response });
             }
         }
     }
 }
 
 /// Handles one authentication message from PostgreSQL, and returns the response to send, if any.
-fn prove(
+fn scram_step(
     scram: &mut Option<ScramSha256>,
     password: &str,
     body: &[u8],
@@ -241,25 +241,25 @@ fn prove(
     let (code, rest) = body
         .split_first_chunk::<4>()
         .context("the PostgreSQL server sent an authentication message without a type code")?;
-    let mut answer = BytesMut::new();
+    let mut response = BytesMut::new();
     match (u32::from_be_bytes(*code), scram.as_mut()) {
         (0, _) => return Ok(None),
         (10, None) => {
             let names = rest.split(|b| *b == 0);
-            let known = names
+            let supported = names
                 .into_iter()
                 .any(|name| name == sasl::SCRAM_SHA_256.as_bytes());
             ensure!(
-                known,
+                supported,
                 "the PostgreSQL server does not offer SCRAM-SHA-256 authentication"
             );
-            let begun = ScramSha256::new(password.as_bytes(), ChannelBinding::unsupported());
-            frontend::sasl_initial_response(sasl::SCRAM_SHA_256, begun.message(), &mut answer)?;
-            *scram = Some(begun);
+            let exchange = ScramSha256::new(password.as_bytes(), ChannelBinding::unsupported());
+            frontend::sasl_initial_response(sasl::SCRAM_SHA_256, exchange.message(), &mut response)?;
+            *scram = Some(exchange);
         }
         (11, Some(scram)) => {
             scram.update(rest)?;
-            frontend::sasl_response(scram.message(), &mut answer)?;
+            frontend::sasl_response(scram.message(), &mut response)?;
         }
         (12, Some(scram)) => {
             // Verify that the server also knows the password.
@@ -270,27 +270,27 @@ fn prove(
             bail!("the PostgreSQL server requested unsupported authentication type {code}")
         }
     }
-    Ok(Some(answer))
+    Ok(Some(response))
 }
 
 /// Encodes a fatal `ErrorResponse` with SQLSTATE 28000 (invalid authorization specification).
-fn refusal(words: &str) -> Vec<u8> {
-    let body = format!("SFATAL\0VFATAL\0C28000\0M{words}\0\0");
+fn encode_login_rejection(message: &str) -> Vec<u8> {
+    let body = format!("SFATAL\0VFATAL\0C28000\0M{message}\0\0");
     let length = u32::try_from(body.len() + 4).unwrap_or(u32::MAX);
     [b"E", &length.to_be_bytes()[..], body.as_bytes()].concat()
 }
 
 /// Returns whether an `ErrorResponse` body has a SQLSTATE of 57Pxx, as when the server is starting
 /// up or shutting down.
-pub fn is_passing(body: &[u8]) -> bool {
+pub fn is_transient_error(body: &[u8]) -> bool {
     has_field(body, b"C57P")
 }
 
 /// Returns whether any field of an `ErrorResponse` body starts with `prefix`, including its type
 /// byte.
-pub fn has_field(body: &[u8], begins: &[u8]) -> bool {
+pub fn has_field(body: &[u8], prefix: &[u8]) -> bool {
     let mut fields = body.split(|b| *b == 0);
-    fields.any(|field| field.starts_with(begins))
+    fields.any(|field| field.starts_with(prefix))
 }
 
 #[cfg(test)]
@@ -303,45 +303,45 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_pgbouncer_wants_is_understood() {
+    async fn parses_startup_and_cancel_requests() {
         let session = packet(196_608, b"database\0app\0user\0billing\0\0");
-        for (sent, wanted) in [
+        for (sent, expected) in [
             (
-                [packet(TLS, b""), session.clone()].concat(),
-                Some(Greeting::Session {
+                [packet(SSL_REQUEST_CODE, b""), session.clone()].concat(),
+                Some(StartupRequest::Session {
                     packet: session,
                     role: "billing".into(),
                 }),
             ),
             (
-                packet(CANCEL, &[7; 8]),
-                Some(Greeting::Cancel(packet(CANCEL, &[7; 8]))),
+                packet(CANCEL_REQUEST_CODE, &[7; 8]),
+                Some(StartupRequest::Cancel(packet(CANCEL_REQUEST_CODE, &[7; 8]))),
             ),
             (packet(196_608, b"database\0app\0\0"), None),
             (vec![0xff; 32], None),
             (vec![0, 0, 0, 4, 0], None),
         ] {
-            let (mut here, mut there) = tokio::io::duplex(1 << 10);
-            there.write_all(&sent).await.unwrap();
-            drop(there.shutdown().await);
-            assert_eq!(greeting(&mut here).await.ok(), wanted);
+            let (mut proxy, mut pgbouncer) = tokio::io::duplex(1 << 10);
+            pgbouncer.write_all(&sent).await.unwrap();
+            drop(pgbouncer.shutdown().await);
+            assert_eq!(read_startup_request(&mut proxy).await.ok(), expected);
         }
     }
 
     #[test]
-    fn a_refusal_is_a_whole_frame() {
-        let frame = refusal("no");
+    fn login_rejection_is_well_formed_message() {
+        let frame = encode_login_rejection("no");
         let (kind, rest) = frame.split_first().unwrap();
         assert_eq!((*kind, rest.len()), (b'E', usize::from(rest[3])));
         assert!(has_field(&rest[4..], b"C28000"));
     }
 
     #[test]
-    fn only_what_passes_is_tried_again() {
-        assert!(is_passing(
+    fn only_startup_and_shutdown_errors_are_transient() {
+        assert!(is_transient_error(
             b"SFATAL\0C57P03\0Mthe database system is starting up\0\0"
         ));
-        assert!(!is_passing(
+        assert!(!is_transient_error(
             b"SFATAL\0C28P01\0Mpassword authentication failed\0\0"
         ));
     }

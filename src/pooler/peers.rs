@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
 use crate::configuration::PoolSettings;
-use crate::console::Console;
+use crate::console::AdminConsole;
 use crate::process;
 
 /// The highest `peer_id` that PgBouncer accepts.
@@ -69,10 +69,10 @@ impl PeerList {
 ///
 /// Sets `discovered` once DNS lists this pooler, because the other poolers then find it too. Sets it after `MAX_DNS_LAG` in any case:
 /// lost cancel requests are less harmful than a pooler that never becomes ready.
-pub async fn follow(
+pub async fn sync_peers(
     hosts: &[String],
     settings: &PoolSettings<'_>,
-    console: &Console,
+    console: &AdminConsole,
     discovered: watch::Sender<bool>,
 ) {
     let Some(own_id) = settings.peer_id else {
@@ -122,10 +122,10 @@ async fn resolve(hosts: &[String]) -> anyhow::Result<Vec<IpAddr>> {
 async fn apply(
     settings: &PoolSettings<'_>,
     peers: &BTreeMap<u16, IpAddr>,
-    console: &Console,
+    console: &AdminConsole,
 ) -> anyhow::Result<()> {
     process::write_configuration(settings, peers)?;
-    console.order("RELOAD").await?;
+    console.execute("RELOAD").await?;
     Ok(())
 }
 
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_survives_an_outdated_dns_response_and_expires_later() {
+    fn peer_survives_outdated_dns_response_and_expires_later() {
         let [a, b] = [1, 2].map(|host| IpAddr::from([10, 0, 0, host]));
         let (mut list, start) = (PeerList::default(), Instant::now());
         list.update(&[a, b], start);

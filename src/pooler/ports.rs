@@ -12,69 +12,69 @@ use prometheus_client::registry::Registry;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::console::Console;
-use crate::way::Way;
+use crate::console::AdminConsole;
+use crate::way::Route;
 use domicile_shared::telemetry;
 
 /// Returns the routes `/livez`, `/readyz` and `/metrics`.
 pub fn router(
-    console: Console,
-    way: watch::Receiver<Way>,
+    console: AdminConsole,
+    route: watch::Receiver<Route>,
     discovered: watch::Receiver<bool>,
     stop: CancellationToken,
 ) -> Router {
-    let ready = console.clone();
+    let probe_console = console.clone();
     Router::new()
         .route("/livez", get(async || "alive\n"))
         .route(
             "/readyz",
             get(async move || {
                 if stop.is_cancelled() {
-                    return unfit("shutting down");
+                    return unavailable("shutting down");
                 }
                 if !*discovered.borrow() {
-                    return unfit("waiting for DNS to list this pooler");
+                    return unavailable("waiting for DNS to list this pooler");
                 }
-                match ready.order("SHOW VERSION").await {
+                match probe_console.execute("SHOW VERSION").await {
                     Ok(_) => "ready\n".into_response(),
-                    Err(e) => unfit(&format!("{e:#}")),
+                    Err(e) => unavailable(&format!("{e:#}")),
                 }
             }),
         )
-        .route("/metrics", get(async move || metrics(&console, &way).await))
+        .route("/metrics", get(async move || metrics(&console, &route).await))
 }
 
-fn unfit(why: &str) -> Response {
-    (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response()
+fn unavailable(reason: &str) -> Response {
+    (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response()
 }
 
-async fn metrics(console: &Console, way: &watch::Receiver<Way>) -> Response {
-    let pools = match console.pools().await {
-        Ok(pools) => pools,
-        Err(e) => return unfit(&format!("{e:#}")),
+async fn metrics(console: &AdminConsole, route: &watch::Receiver<Route>) -> Response {
+    let stats = match console.pool_stats().await {
+        Ok(stats) => stats,
+        Err(e) => return unavailable(&format!("{e:#}")),
     };
     let mut registry = Registry::with_prefix("domicile_pooler");
-    let open = i64::from(way.borrow().open);
+    let primary_available = i64::from(route.borrow().accepting);
     for (name, help, value) in [
         (
             "clients_active",
             "Number of clients in a transaction",
-            pools.active,
+            stats.active,
         ),
         (
             "clients_waiting",
             "Number of clients waiting for a connection to PostgreSQL",
-            pools.waiting,
+            stats.waiting,
         ),
         (
             "connections",
             "Number of connections from the pooler to PostgreSQL",
-            pools.connections,
+            stats.connections,
         ),
         (
             "primary_reached",
             "1 if a primary is available for new connections, 0 otherwise",
-            open,
+            primary_available,
         ),
     ] {
         let gauge: Gauge = Gauge::default();
@@ -84,6 +84,6 @@ async fn metrics(console: &Console, way: &watch::Receiver<Way>) -> Response {
     let mut text = String::new();
     match encode(&mut text, &registry) {
         Ok(()) => telemetry::metrics(text),
-        Err(e) => unfit(&e.to_string()),
+        Err(e) => unavailable(&e.to_string()),
     }
 }

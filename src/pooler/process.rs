@@ -18,12 +18,12 @@ use tokio::process::{Child, Command};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use crate::configuration::{PoolSettings, Version, users};
+use crate::configuration::{PoolSettings, PgBouncerVersion, render_auth_file};
 use domicile_shared::files;
 use domicile_shared::tls::{Credentials, Passwords};
 
 /// Directories in which common images install PgBouncer.
-const PLACES: [&str; 5] = [
+const SEARCH_DIRS: [&str; 5] = [
     "/usr/sbin",
     "/usr/bin",
     "/usr/local/bin",
@@ -31,24 +31,24 @@ const PLACES: [&str; 5] = [
     "/opt/pgbouncer/bin",
 ];
 /// How long a shutdown waits for transactions in progress.
-const LAST_TRANSACTIONS: Duration = Duration::from_secs(20);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 /// Open file limit for this process and for PgBouncer, enough for both sides of every connection.
 /// Many systems default to about 1,000.
-const OPEN_FILES: u64 = 65_536;
+const OPEN_FILE_LIMIT: u64 = 65_536;
 
 /// A PgBouncer executable and its version.
 #[derive(Clone, Debug)]
-pub struct Program {
+pub struct PgBouncerBinary {
     pub path: PathBuf,
-    pub version: Version,
+    pub version: PgBouncerVersion,
 }
 
 /// Raises the open file limit of this process and its children.
-pub fn allow_open_files() {
+pub fn raise_open_file_limit() {
     let raised = getrlimit(Resource::RLIMIT_NOFILE).and_then(|(soft, hard)| {
         setrlimit(
             Resource::RLIMIT_NOFILE,
-            hard.min(soft.max(OPEN_FILES)),
+            hard.min(soft.max(OPEN_FILE_LIMIT)),
             hard,
         )
     });
@@ -57,22 +57,22 @@ pub fn allow_open_files() {
     }
 }
 
-impl Program {
+impl PgBouncerBinary {
     /// Uses the PgBouncer at `explicit`, or searches this image for one. Fails if there is none or
     /// its version cannot be determined.
     pub async fn find(explicit: Option<PathBuf>) -> anyhow::Result<Self> {
         let path = std::env::var_os("PATH").unwrap_or_default();
-        let folders = std::env::split_paths(&path).chain(PLACES.map(PathBuf::from));
-        let mut all = folders.map(|folder| folder.join("pgbouncer"));
-        let Some(path) = explicit.or_else(|| all.find(|path| path.is_file())) else {
+        let dirs = std::env::split_paths(&path).chain(SEARCH_DIRS.map(PathBuf::from));
+        let mut candidates = dirs.map(|dir| dir.join("pgbouncer"));
+        let Some(path) = explicit.or_else(|| candidates.find(|path| path.is_file())) else {
             bail!(
                 "pgbouncer was not found in the image; set spec.pooler.image to an image that contains it"
             );
         };
-        let said = Command::new(&path).arg("--version").output().await;
-        let said = said.with_context(|| format!("failed to run {}", path.display()))?;
-        let text = String::from_utf8_lossy(&said.stdout);
-        let version = Version::of(&text).with_context(|| {
+        let output = Command::new(&path).arg("--version").output().await;
+        let output = output.with_context(|| format!("failed to run {}", path.display()))?;
+        let text = String::from_utf8_lossy(&output.stdout);
+        let version = PgBouncerVersion::parse(&text).with_context(|| {
             format!("failed to parse the output of {} --version", path.display())
         })?;
         Ok(Self { path, version })
@@ -82,9 +82,9 @@ impl Program {
     /// settings.
     pub fn start(&self, settings: &PoolSettings<'_>) -> anyhow::Result<Child> {
         ensure!(
-            settings.tracked_parameters.is_empty() || self.version >= Version::TRACKED_PARAMETERS,
+            settings.tracked_parameters.is_empty() || self.version >= PgBouncerVersion::TRACKED_PARAMETERS,
             "spec.pooler.trackExtraParameters requires PgBouncer {}, but the image has {}: use a newer spec.pooler.image",
-            Version::TRACKED_PARAMETERS,
+            PgBouncerVersion::TRACKED_PARAMETERS,
             self.version
         );
         let file = write_configuration(settings, &BTreeMap::new())?;
@@ -96,8 +96,8 @@ impl Program {
             .kill_on_drop(true)
             .spawn()
             .with_context(|| format!("failed to start {}", self.path.display()))?;
-        if let Some(said) = child.stderr.take() {
-            tokio::spawn(repeat(said));
+        if let Some(stderr) = child.stderr.take() {
+            tokio::spawn(forward_logs(stderr));
         }
         Ok(child)
     }
@@ -108,45 +108,45 @@ pub fn write_configuration(
     settings: &PoolSettings<'_>,
     peers: &BTreeMap<u16, IpAddr>,
 ) -> anyhow::Result<PathBuf> {
-    let file = settings.run.join("pgbouncer.ini");
-    files::replace(&file, settings.text(peers).as_bytes(), 0o600)
+    let file = settings.run_dir.join("pgbouncer.ini");
+    files::replace(&file, settings.render(peers).as_bytes(), 0o600)
         .with_context(|| format!("failed to write {}", file.display()))?;
     Ok(file)
 }
 
 /// Logs each line of PgBouncer's output, without its timestamp and process ID.
-async fn repeat(said: impl AsyncRead + Unpin) {
-    let mut lines = BufReader::new(said).lines();
+async fn forward_logs(stderr: impl AsyncRead + Unpin) {
+    let mut lines = BufReader::new(stderr).lines();
     while let Ok(Some(line)) = lines.next_line().await {
-        let words = line
+        let message = line
             .split_once("] ")
-            .map_or(line.as_str(), |(_, words)| words);
-        info!(target: "pgbouncer", "{words}");
+            .map_or(line.as_str(), |(_, message)| message);
+        info!(target: "pgbouncer", "{message}");
     }
 }
 
 /// Reads the passwords of the application role and of the store's declared roles, keyed by role.
-pub fn passwords(secret: &Path, roles: &Path) -> anyhow::Result<BTreeMap<String, String>> {
-    let place = secret.display();
-    let known = Credentials::read(secret).with_context(|| format!("failed to read {place}"))?;
-    let known = known.with_context(|| {
-        format!("the Secret mounted at {place} does not contain a username and password")
+pub fn read_passwords(app_secret_dir: &Path, roles: &Path) -> anyhow::Result<BTreeMap<String, String>> {
+    let secret_path = app_secret_dir.display();
+    let credentials = Credentials::read(app_secret_dir).with_context(|| format!("failed to read {secret_path}"))?;
+    let credentials = credentials.with_context(|| {
+        format!("the Secret mounted at {secret_path} does not contain a username and password")
     })?;
     let roles =
         Passwords::read(roles).with_context(|| format!("failed to read {}", roles.display()))?;
-    let mut all = roles.0;
-    all.insert(known.username, known.password);
-    Ok(all)
+    let mut passwords = roles.0;
+    passwords.insert(credentials.username, credentials.password);
+    Ok(passwords)
 }
 
 /// Writes PgBouncer's `auth_file`, and returns whether its content changed.
-pub fn write_users(secret: &Path, roles: &Path, run: &Path) -> anyhow::Result<bool> {
-    let all = passwords(secret, roles)?;
-    let text = users(
-        all.iter()
+pub fn write_auth_file(app_secret_dir: &Path, roles_dir: &Path, run_dir: &Path) -> anyhow::Result<bool> {
+    let passwords = read_passwords(app_secret_dir, roles_dir)?;
+    let text = render_auth_file(
+        passwords.iter()
             .map(|(name, password)| (name.as_str(), password.as_str())),
     );
-    let path = run.join("users.txt");
+    let path = run_dir.join("users.txt");
     if files::read_bounded(&path, 1 << 20)?.as_deref() == Some(text.as_bytes()) {
         return Ok(false);
     }
@@ -155,13 +155,13 @@ pub fn write_users(secret: &Path, roles: &Path, run: &Path) -> anyhow::Result<bo
 }
 
 /// Stops PgBouncer once its transactions have finished, or kills it after [`SHUTDOWN_TIMEOUT`].
-pub async fn end(mut child: Child) {
+pub async fn shut_down(mut child: Child) {
     let pid = child.id().and_then(|pid| i32::try_from(pid).ok());
     if let Some(pid) = pid {
         // In every PgBouncer version, SIGINT means: start no new transactions, then exit.
         let _ = kill(Pid::from_raw(pid), Signal::SIGINT);
     }
-    if timeout(LAST_TRANSACTIONS, child.wait()).await.is_err() {
+    if timeout(SHUTDOWN_TIMEOUT, child.wait()).await.is_err() {
         let _ = child.kill().await;
     }
 }
@@ -172,18 +172,18 @@ mod tests {
 
     #[test]
     fn tracked_parameters_on_an_old_version_name_the_field_and_the_remedy() {
-        let (version, nowhere) = (Version(1, 19, 1), Path::new("/nonexistent"));
-        let program = Program {
-            path: nowhere.into(),
+        let (version, missing_path) = (PgBouncerVersion(1, 19, 1), Path::new("/nonexistent"));
+        let pgbouncer = PgBouncerBinary {
+            path: missing_path.into(),
             version,
         };
-        let started = program.start(&PoolSettings {
+        let started = pgbouncer.start(&PoolSettings {
             version,
-            door: nowhere,
+            proxy_dir: missing_path,
             listen: ([127, 0, 0, 1], 5432).into(),
             connections: 1,
-            run: nowhere,
-            tls: nowhere,
+            run_dir: missing_path,
+            tls_dir: missing_path,
             peer_id: None,
             ignored_parameters: &[],
             tracked_parameters: &["search_path".to_owned()],

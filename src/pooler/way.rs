@@ -11,54 +11,54 @@ use std::time::{Duration, Instant};
 use domicile_api::pooling::PrimaryWord;
 
 /// A primary whose status is older than this gets no new connections, because they would hang.
-const SILENCE: Duration = Duration::from_millis(500);
+const MAX_STATUS_AGE: Duration = Duration::from_millis(500);
 
 /// The current routing decision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Way {
+pub struct Route {
     /// The current or last known primary. Connections to any other address are closed.
-    pub to: Option<SocketAddr>,
+    pub primary: Option<SocketAddr>,
     /// Whether new connections may go to the primary.
-    pub open: bool,
+    pub accepting: bool,
     /// Whether the primary is about to switch over, so that no new transactions may start on it.
-    pub leaves: bool,
+    pub switchover_pending: bool,
 }
 
 /// The latest status of each instance.
 #[derive(Clone, Debug, Default)]
-pub struct Heard {
+pub struct InstanceStatuses {
     /// By instance name: its address, and its status with the time of receipt. The status is `None`
     /// if the last poll failed.
-    said: BTreeMap<String, (SocketAddr, Option<(PrimaryWord, Instant)>)>,
+    latest: BTreeMap<String, (SocketAddr, Option<(PrimaryWord, Instant)>)>,
 }
 
-impl Heard {
+impl InstanceStatuses {
     /// Records the result of a poll. `status` is `None` if the poll failed.
-    pub fn note(&mut self, instance: &str, at: SocketAddr, word: Option<(PrimaryWord, Instant)>) {
-        self.said.insert(instance.to_owned(), (at, word));
+    pub fn record(&mut self, instance: &str, address: SocketAddr, status: Option<(PrimaryWord, Instant)>) {
+        self.latest.insert(instance.to_owned(), (address, status));
     }
 
     /// Forgets all instances except `instances`.
-    pub fn keep(&mut self, instances: &[String]) {
-        self.said.retain(|name, _| instances.contains(name));
+    pub fn retain(&mut self, instances: &[String]) {
+        self.latest.retain(|name, _| instances.contains(name));
     }
 
     /// Returns the new route, given the previous one.
     #[must_use]
-    pub fn way(&self, before: Way, now: Instant) -> Way {
-        let serving = self.said.values().filter_map(|(at, word)| {
-            let (word, when) = word.as_ref()?;
-            word.serves.then_some((word.term, *at, word.leaves, *when))
+    pub fn route(&self, previous: Route, now: Instant) -> Route {
+        let serving = self.latest.values().filter_map(|(address, status)| {
+            let (status, received_at) = status.as_ref()?;
+            status.serves.then_some((status.term, *address, status.leaves, *received_at))
         });
         match serving.max_by_key(|(term, ..)| *term) {
-            Some((_, at, leaves, when)) => Way {
-                to: Some(at),
-                open: !leaves && now.duration_since(when) < SILENCE,
-                leaves,
+            Some((_, address, switchover_pending, received_at)) => Route {
+                primary: Some(address),
+                accepting: !switchover_pending && now.duration_since(received_at) < MAX_STATUS_AGE,
+                switchover_pending,
             },
-            None => Way {
-                open: false,
-                ..before
+            None => Route {
+                accepting: false,
+                ..previous
             },
         }
     }
@@ -68,68 +68,68 @@ impl Heard {
 mod tests {
     use super::*;
 
-    fn at(host: u8) -> SocketAddr {
+    fn instance_address(host: u8) -> SocketAddr {
         ([10, 0, 0, host], 5432).into()
     }
 
-    fn word(serves: bool, term: u64, leaves: bool) -> PrimaryWord {
+    fn primary_status(serves: bool, term: u64, switchover_pending: bool) -> PrimaryWord {
         PrimaryWord {
             serves,
             term,
-            leaves,
+            leaves: switchover_pending,
         }
     }
 
     #[test]
     fn connections_follow_the_latest_primary() {
-        let (mut heard, now) = (Heard::default(), Instant::now());
-        assert_eq!(heard.way(Way::default(), now), Way::default());
-        heard.note("s-1", at(1), Some((word(true, 3, false), now)));
-        heard.note("s-2", at(2), Some((word(false, 3, false), now)));
-        let first = Way {
-            to: Some(at(1)),
-            open: true,
-            leaves: false,
+        let (mut statuses, now) = (InstanceStatuses::default(), Instant::now());
+        assert_eq!(statuses.route(Route::default(), now), Route::default());
+        statuses.record("s-1", instance_address(1), Some((primary_status(true, 3, false), now)));
+        statuses.record("s-2", instance_address(2), Some((primary_status(false, 3, false), now)));
+        let first = Route {
+            primary: Some(instance_address(1)),
+            accepting: true,
+            switchover_pending: false,
         };
-        assert_eq!(heard.way(Way::default(), now), first);
+        assert_eq!(statuses.route(Route::default(), now), first);
 
         // The primary is unresponsive: existing connections stay, and new ones are held.
         let later = now + Duration::from_secs(1);
         assert_eq!(
-            heard.way(first, later),
-            Way {
-                open: false,
+            statuses.route(first, later),
+            Route {
+                accepting: false,
                 ..first
             }
         );
         // Another instance serves, while the old primary may still claim to serve too.
-        heard.note("s-2", at(2), Some((word(true, 4, false), later)));
-        let second = Way {
-            to: Some(at(2)),
+        statuses.record("s-2", instance_address(2), Some((primary_status(true, 4, false), later)));
+        let second = Route {
+            primary: Some(instance_address(2)),
             ..first
         };
-        assert_eq!(heard.way(first, later), second);
+        assert_eq!(statuses.route(first, later), second);
 
-        heard.note("s-2", at(2), Some((word(true, 4, true), later)));
+        statuses.record("s-2", instance_address(2), Some((primary_status(true, 4, true), later)));
         assert_eq!(
-            heard.way(second, later),
-            Way {
-                open: false,
-                leaves: true,
+            statuses.route(second, later),
+            Route {
+                accepting: false,
+                switchover_pending: true,
                 ..second
             }
         );
         // Both instances are down, so their connections close on their own.
-        heard.note("s-1", at(1), None);
-        heard.note("s-2", at(2), None);
+        statuses.record("s-1", instance_address(1), None);
+        statuses.record("s-2", instance_address(2), None);
         assert_eq!(
-            heard.way(second, later),
-            Way {
-                open: false,
+            statuses.route(second, later),
+            Route {
+                accepting: false,
                 ..second
             }
         );
-        heard.keep(&["s-3".to_owned()]);
-        assert!(heard.said.is_empty());
+        statuses.retain(&["s-3".to_owned()]);
+        assert!(statuses.latest.is_empty());
     }
 }
