@@ -9,7 +9,7 @@ use crate::layout::Lsn;
 /// Metadata of a completed base backup, stored in `done.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Done {
+pub struct BaseBackup {
     /// The backup's ID: the time at which it was requested, such as `20261122T020000Z`.
     pub id: String,
     /// When the backup started. The backup is encrypted with that day's key.
@@ -39,7 +39,7 @@ pub struct Done {
 /// The point to which a restore recovers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Moment {
+pub enum RecoveryTarget {
     /// The last archived commit.
     Latest,
     /// A point in time.
@@ -50,13 +50,13 @@ pub enum Moment {
 
 /// Returns the newest backup from which `target` can be reached.
 #[must_use]
-pub fn choose(backups: &[Done], moment: Moment) -> Option<&Done> {
-    let reaches = |done: &&Done| match moment {
-        Moment::Latest => true,
-        Moment::Time(at) => done.finished_at <= at,
-        Moment::Position(at) => done.end <= at,
+pub fn select_base_backup(backups: &[BaseBackup], target: RecoveryTarget) -> Option<&BaseBackup> {
+    let can_reach_target = |backup: &&BaseBackup| match target {
+        RecoveryTarget::Latest => true,
+        RecoveryTarget::Time(at) => backup.finished_at <= at,
+        RecoveryTarget::Position(at) => backup.end <= at,
     };
-    backups.iter().filter(reaches).max_by_key(|done| done.end)
+    backups.iter().filter(can_reach_target).max_by_key(|backup| backup.end)
 }
 
 #[cfg(test)]
@@ -64,15 +64,15 @@ pub(crate) mod tests {
     use super::*;
 
     /// Returns a backup taken on `day`, with LSNs derived from the day number.
-    pub fn of_day(day: i64) -> Done {
+    pub fn backup_on_day(day: i64) -> BaseBackup {
         let begun_at = Timestamp::from_second(day * 86_400).unwrap();
-        let at = u64::try_from(day).unwrap() << 30;
-        Done {
+        let start_lsn = u64::try_from(day).unwrap() << 30;
+        BaseBackup {
             id: begun_at.strftime("%Y%m%dT%H%M%SZ").to_string(),
             begun_at,
             finished_at: Timestamp::from_second(day * 86_400 + 600).unwrap(),
-            start: at,
-            end: at + 100,
+            start: start_lsn,
+            end: start_lsn + 100,
             pieces: 1,
             bytes: 1,
             unpacked_bytes: 1,
@@ -82,15 +82,15 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_newest_that_isnt_too_new_is_chosen() {
-        let all = [of_day(1), of_day(3), of_day(2)];
-        let chosen = |moment| choose(&all, moment).map(|d| d.end >> 30);
-        let time = |seconds| Moment::Time(Timestamp::from_second(seconds).unwrap());
-        assert_eq!(chosen(Moment::Latest), Some(3));
-        assert_eq!(chosen(time(3 * 86_400 + 600)), Some(3));
-        assert_eq!(chosen(time(3 * 86_400 + 599)), Some(2));
-        assert_eq!(chosen(time(0)), None);
-        assert_eq!(chosen(Moment::Position((2 << 30) + 99)), Some(1));
-        assert_eq!(choose(&[], Moment::Latest), None);
+    fn selects_newest_backup_before_target() {
+        let backups = [backup_on_day(1), backup_on_day(3), backup_on_day(2)];
+        let selected_day = |target| select_base_backup(&backups, target).map(|d| d.end >> 30);
+        let time = |seconds| RecoveryTarget::Time(Timestamp::from_second(seconds).unwrap());
+        assert_eq!(selected_day(RecoveryTarget::Latest), Some(3));
+        assert_eq!(selected_day(time(3 * 86_400 + 600)), Some(3));
+        assert_eq!(selected_day(time(3 * 86_400 + 599)), Some(2));
+        assert_eq!(selected_day(time(0)), None);
+        assert_eq!(selected_day(RecoveryTarget::Position((2 << 30) + 99)), Some(1));
+        assert_eq!(select_base_backup(&[], RecoveryTarget::Latest), None);
     }
 }

@@ -13,15 +13,15 @@ use domicile_buckets::http::Http;
 use domicile_buckets::{Element, Fault, Next, ObjectPath, Question, Store, Version};
 use domicile_ledger::failure::{Failure, Reason};
 
-use crate::place::{self, BucketAccess};
+use crate::place::{self, BucketCredentials};
 
 /// Maximum number of concurrent version listings during a deletion.
-const AT_ONCE: usize = 8;
-const CONNECT: Duration = Duration::from_secs(5);
+const MAX_CONCURRENT_REQUESTS: usize = 8;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Long enough for a base backup chunk, which can take a minute on a slow link.
-const ANSWER: Duration = Duration::from_secs(120);
-const LIST: &str = "list objects (s3:ListBucket)";
-const READ: &str = "read objects (s3:GetObject)";
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
+const LIST_OPERATION: &str = "list objects (s3:ListBucket)";
+const READ_OPERATION: &str = "read objects (s3:GetObject)";
 
 /// An entry of an object listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,195 +31,195 @@ pub struct BucketObject {
     /// Size in bytes.
     pub bytes: u64,
     /// Time of the last write, by the object store's clock.
-    pub written: Timestamp,
+    pub last_modified: Timestamp,
 }
 
 /// A handle to the objects under one key prefix of a backup bucket.
-pub struct Bucket {
-    store: Store,
-    folder: String,
+pub struct BackupBucket {
+    client: Store,
+    prefix: String,
 }
 
 /// One page of a listing, with the continuation token for the next page.
-struct Page {
-    answer: Element,
-    next: Option<String>,
+struct ListPage {
+    response: Element,
+    next_token: Option<String>,
 }
 
 /// Reads an object listing page by page.
-pub struct Pages<'b> {
-    bucket: &'b Bucket,
+pub struct ObjectPager<'b> {
+    bucket: &'b BackupBucket,
     prefix: String,
-    after: String,
+    start_after: String,
     /// Continuation token. Empty before the first page, and `None` after the last.
-    next: Option<String>,
+    next_token: Option<String>,
 }
 
-impl Pages<'_> {
+impl ObjectPager<'_> {
     /// Returns the next page of objects in key order, or `None` after the last page.
-    pub async fn next(&mut self) -> Result<Option<Vec<BucketObject>>, Failure> {
-        let Some(token) = &self.next else {
+    pub async fn next_page(&mut self) -> Result<Option<Vec<BucketObject>>, Failure> {
+        let Some(token) = &self.next_token else {
             return Ok(None);
         };
-        let start = format!("{}{}", self.bucket.folder, self.after);
+        let start = format!("{}{}", self.bucket.prefix, self.start_after);
         let mut query = vec![("prefix", self.prefix.as_str())];
-        if !self.after.is_empty() {
+        if !self.start_after.is_empty() {
             query.push(("start-after", &start));
         }
-        let page = self.bucket.page(&query, token).await?;
+        let page = self.bucket.fetch_page(&query, token).await?;
         let mut objects = Vec::new();
-        for object in page.answer.all("Contents") {
-            let object = self.bucket.object(object).ok_or_else(unreadable)?;
+        for object in page.response.all("Contents") {
+            let object = self.bucket.parse_object(object).ok_or_else(invalid_listing_error)?;
             // Some object stores ignore `start-after`.
-            if self.after.is_empty() || *object.name > *self.after {
+            if self.start_after.is_empty() || *object.name > *self.start_after {
                 objects.push(object);
             }
         }
-        self.next = page.next;
+        self.next_token = page.next_token;
         Ok(Some(objects))
     }
 }
 
-fn unreadable() -> Failure {
+fn invalid_listing_error() -> Failure {
     Failure::new(
         Reason::Protocol,
         "failed to parse the object listing returned by the object store",
     )
 }
 
-impl Bucket {
+impl BackupBucket {
     /// Creates a handle to a store's backup prefix. Fails if the endpoint or the CA bundle is
     /// invalid.
-    pub fn open(place: &place::BackupFolder, access: &BucketAccess) -> Result<Self, Failure> {
+    pub fn open(config: &place::BackupDestination, access: &BucketCredentials) -> Result<Self, Failure> {
         let key = (access.key_id.as_str(), access.secret.as_str());
-        let http = Http::new(access.ca.as_deref(), CONNECT, ANSWER)?;
+        let http = Http::new(access.ca.as_deref(), CONNECT_TIMEOUT, RESPONSE_TIMEOUT)?;
         Ok(Self {
-            store: Store::new(&place.bucket, key, http)?,
-            folder: place.folder.clone(),
+            client: Store::new(&config.bucket, key, http)?,
+            prefix: config.folder.clone(),
         })
     }
 
     /// Narrows the handle to a subdirectory of its prefix.
     #[must_use]
-    pub fn within(self, folder: &str) -> Self {
+    pub fn with_subdir(self, subdir: &str) -> Self {
         Self {
-            folder: self.folder + folder,
+            prefix: self.prefix + subdir,
             ..self
         }
     }
 
     /// Returns an object's content and ETag, or `None` if the object does not exist.
-    pub async fn tagged(&self, name: &str) -> Result<Option<(Vec<u8>, String)>, Failure> {
-        let name = format!("{}{name}", self.folder);
-        Ok(self.store.tagged(&name).await?)
+    pub async fn get_with_etag(&self, name: &str) -> Result<Option<(Vec<u8>, String)>, Failure> {
+        let name = format!("{}{name}", self.prefix);
+        Ok(self.client.tagged(&name).await?)
     }
 
     /// Writes an object if its ETag is still `etag`, or, without an ETag, if the object does not
     /// exist. Returns `false` if another writer came first. After an error, the outcome is unknown.
-    pub async fn exchange(
+    pub async fn compare_and_swap(
         &self,
         name: &str,
-        tag: Option<&str>,
+        etag: Option<&str>,
         bytes: impl Into<Bytes>,
     ) -> Result<bool, Failure> {
-        let name = format!("{}{name}", self.folder);
-        Ok(self.store.exchange(&name, tag, &bytes.into()).await?)
+        let name = format!("{}{name}", self.prefix);
+        Ok(self.client.exchange(&name, etag, &bytes.into()).await?)
     }
 
     /// Returns the underlying client, for bucket-level requests.
     #[must_use]
-    pub fn store(&self) -> &Store {
-        &self.store
+    pub fn client(&self) -> &Store {
+        &self.client
     }
 
     /// Writes an object, replacing any object of the same name.
     pub async fn put(&self, name: &str, bytes: impl Into<Bytes>) -> Result<(), Failure> {
-        let name = format!("{}{name}", self.folder);
-        Ok(self.store.put(&name, &bytes.into()).await?)
+        let name = format!("{}{name}", self.prefix);
+        Ok(self.client.put(&name, &bytes.into()).await?)
     }
 
     /// Returns an object's content, or `None` if the object does not exist. Fails if it is larger
     /// than `max_bytes`.
-    pub async fn get(&self, name: &str, most: usize) -> Result<Option<Vec<u8>>, Failure> {
-        let whole = format!("{}{name}", self.folder);
-        let mut stream = match self.store.read(Question::object(&whole, READ)).await {
-            Err(fault) if fault.is_gone() => return Ok(None),
-            answer => answer?,
+    pub async fn get(&self, name: &str, max_bytes: usize) -> Result<Option<Vec<u8>>, Failure> {
+        let key = format!("{}{name}", self.prefix);
+        let mut stream = match self.client.read(Question::object(&key, READ_OPERATION)).await {
+            Err(error) if error.is_gone() => return Ok(None),
+            result => result?,
         };
         let mut bytes = Vec::new();
-        while let Some(piece) = stream.next().await? {
-            if bytes.len() + piece.len() > most {
-                let words = format!("object {name} exceeds the size limit of {most} bytes");
-                return Err(Failure::new(Reason::Protocol, words));
+        while let Some(chunk) = stream.next().await? {
+            if bytes.len() + chunk.len() > max_bytes {
+                let message = format!("object {name} exceeds the size limit of {max_bytes} bytes");
+                return Err(Failure::new(Reason::Protocol, message));
             }
-            bytes.extend_from_slice(&piece);
+            bytes.extend_from_slice(&chunk);
         }
         Ok(Some(bytes))
     }
 
     /// Lists the objects whose names start with `prefix` and sort after `start_after`, in key
     /// order. For long listings, [`BackupBucket::list_pages`] uses less memory.
-    pub async fn list(&self, under: &str, after: &str) -> Result<Vec<BucketObject>, Failure> {
-        let (mut all, mut pages) = (Vec::new(), self.pages(under, after));
-        while let Some(mut page) = pages.next().await? {
-            all.append(&mut page);
+    pub async fn list(&self, prefix: &str, start_after: &str) -> Result<Vec<BucketObject>, Failure> {
+        let (mut objects, mut pages) = (Vec::new(), self.list_pages(prefix, start_after));
+        while let Some(mut page) = pages.next_page().await? {
+            objects.append(&mut page);
         }
-        Ok(all)
+        Ok(objects)
     }
 
     /// Like [`BackupBucket::list`], but in pages of about 1,000 objects.
     #[must_use]
-    pub fn pages(&self, under: &str, after: &str) -> Pages<'_> {
-        Pages {
+    pub fn list_pages(&self, prefix: &str, start_after: &str) -> ObjectPager<'_> {
+        ObjectPager {
             bucket: self,
-            prefix: format!("{}{under}", self.folder),
-            after: after.to_owned(),
-            next: Some(String::new()),
+            prefix: format!("{}{prefix}", self.prefix),
+            start_after: start_after.to_owned(),
+            next_token: Some(String::new()),
         }
     }
 
     /// Lists the directories directly below `parent`, each with a trailing slash.
-    pub async fn folders(&self, under: &str) -> Result<Vec<String>, Failure> {
-        let prefix = format!("{}{under}", self.folder);
+    pub async fn list_dirs(&self, parent: &str) -> Result<Vec<String>, Failure> {
+        let prefix = format!("{}{parent}", self.prefix);
         let query = [("prefix", prefix.as_str()), ("delimiter", "/")];
-        let (mut all, mut next) = (Vec::new(), Some(String::new()));
-        while let Some(token) = next {
-            let page = self.page(&query, &token).await?;
-            for folder in page.answer.all("CommonPrefixes") {
-                let whole = folder.name_of("Prefix", true).ok_or_else(unreadable)?;
-                let name = whole.strip_prefix(&prefix).ok_or_else(unreadable)?;
-                all.push(name.to_owned());
+        let (mut dirs, mut next_token) = (Vec::new(), Some(String::new()));
+        while let Some(token) = next_token {
+            let page = self.fetch_page(&query, &token).await?;
+            for entry in page.response.all("CommonPrefixes") {
+                let full_prefix = entry.name_of("Prefix", true).ok_or_else(invalid_listing_error)?;
+                let name = full_prefix.strip_prefix(&prefix).ok_or_else(invalid_listing_error)?;
+                dirs.push(name.to_owned());
             }
-            next = page.next;
+            next_token = page.next_token;
         }
-        all.sort_unstable();
-        Ok(all)
+        dirs.sort_unstable();
+        Ok(dirs)
     }
 
-    async fn page(&self, query: &[(&str, &str)], token: &str) -> Result<Page, Failure> {
+    async fn fetch_page(&self, query: &[(&str, &str)], token: &str) -> Result<ListPage, Failure> {
         let mut query = query.to_vec();
         query.extend([("list-type", "2"), ("encoding-type", "url")]);
         if !token.is_empty() {
             query.push(("continuation-token", token));
         }
-        let answer = self.store.ask(Question::get(&query, LIST)).await?;
-        let more = answer.text_of("IsTruncated") == "true";
-        let next = answer.text_of("NextContinuationToken").to_owned();
-        if more && next.is_empty() {
-            return Err(unreadable());
+        let response = self.client.ask(Question::get(&query, LIST_OPERATION)).await?;
+        let truncated = response.text_of("IsTruncated") == "true";
+        let next_token = response.text_of("NextContinuationToken").to_owned();
+        if truncated && next_token.is_empty() {
+            return Err(invalid_listing_error());
         }
-        Ok(Page {
-            answer,
-            next: more.then_some(next),
+        Ok(ListPage {
+            response,
+            next_token: truncated.then_some(next_token),
         })
     }
 
-    fn object(&self, object: &Element) -> Option<BucketObject> {
+    fn parse_object(&self, object: &Element) -> Option<BucketObject> {
         let name = object.name_of("Key", true)?;
         Some(BucketObject {
-            name: name.strip_prefix(&self.folder)?.to_owned(),
+            name: name.strip_prefix(&self.prefix)?.to_owned(),
             bytes: object.text_of("Size").parse().ok()?,
-            written: object.text_of("LastModified").parse().ok()?,
+            last_modified: object.text_of("LastModified").parse().ok()?,
         })
     }
 
@@ -229,43 +229,43 @@ impl Bucket {
     pub async fn delete(&self, names: &[String]) -> Result<Vec<String>, Failure> {
         // The futures are collected in a `Vec` instead of built by a closure, so that the returned
         // future is `Send`.
-        let mut asked = Vec::new();
+        let mut requests = Vec::new();
         for name in names {
-            asked.push(self.versions(name));
+            requests.push(self.list_versions(name));
         }
-        let found = futures::stream::iter(asked).buffered(AT_ONCE);
-        let found: Vec<_> = found.collect().await;
+        let results = futures::stream::iter(requests).buffered(MAX_CONCURRENT_REQUESTS);
+        let results: Vec<_> = results.collect().await;
         let mut versions = Vec::new();
-        for some in found {
-            versions.extend(some?);
+        for result in results {
+            versions.extend(result?);
         }
         let versions: Vec<&Version> = versions.iter().collect();
-        let kept = self.store.delete(&versions).await.map_err(Failure::from)?;
-        let mut kept: Vec<String> = kept
+        let undeleted = self.client.delete(&versions).await.map_err(Failure::from)?;
+        let mut undeleted: Vec<String> = undeleted
             .into_iter()
             .filter(|(_, code)| code != "NoSuchKey" && code != "NoSuchVersion")
             .filter_map(|(version, _)| {
-                let name = version.object.strip_prefix(&self.folder)?;
+                let name = version.object.strip_prefix(&self.prefix)?;
                 Some(name.to_owned())
             })
             .collect();
-        kept.sort_unstable();
-        kept.dedup();
-        Ok(kept)
+        undeleted.sort_unstable();
+        undeleted.dedup();
+        Ok(undeleted)
     }
 
-    async fn versions(&self, name: &str) -> Result<Vec<Version>, Fault> {
-        let at = ObjectPath {
-            path: format!("{}{name}", self.folder),
+    async fn list_versions(&self, name: &str) -> Result<Vec<Version>, Fault> {
+        let selector = ObjectPath {
+            path: format!("{}{name}", self.prefix),
             below: false,
         };
-        let (mut all, mut next) = (Vec::new(), None::<Next>);
+        let (mut versions, mut cursor) = (Vec::new(), None::<Next>);
         loop {
-            let page = self.store.versions(&at, next.as_ref()).await?;
-            all.extend(page.entries.into_iter().map(|entry| entry.version));
-            next = page.next;
-            if next.is_none() {
-                return Ok(all);
+            let page = self.client.versions(&selector, cursor.as_ref()).await?;
+            versions.extend(page.entries.into_iter().map(|entry| entry.version));
+            cursor = page.next;
+            if cursor.is_none() {
+                return Ok(versions);
             }
         }
     }

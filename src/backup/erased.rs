@@ -15,23 +15,23 @@ use uuid::Uuid;
 pub use domicile_ledger::erased::Erased;
 
 /// The journal table in the application database.
-pub const TABLE: &str = "domicile.erased";
+pub const JOURNAL_TABLE: &str = "domicile.erased";
 /// The PostgreSQL setting that holds the public key to which workers encrypt journal rows. Empty or
 /// unset if the store has no backups.
-pub const SEALED_FOR: &str = "domicile.sealed_for";
+pub const RECIPIENT_SETTING: &str = "domicile.sealed_for";
 
 /// The object in a lineage's directory that holds the [`JournalWatermark`]. Without it, the loss of
 /// the last journal objects could not be detected. Its name sorts last in the directory, so a copy
 /// of a live directory never has a watermark that is older than its journal.
-pub const WRITTEN: &str = "written.json";
+pub const WATERMARK_FILE: &str = "written.json";
 /// The file next to the restore request that holds the [`JournalBatch`] of rows that the source
 /// store has not yet uploaded.
-pub const UNWRITTEN: &str = "unwritten.json";
+pub const UNARCHIVED_ROWS_FILE: &str = "unwritten.json";
 
 /// How far a lineage's erasure journal has been uploaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct WrittenUpTo {
+pub struct JournalWatermark {
     /// Sequence number of the last journal object.
     pub erased: u64,
     /// When that object was written.
@@ -40,14 +40,14 @@ pub struct WrittenUpTo {
 
 /// The content of one journal object.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rows {
+pub struct JournalBatch {
     /// The rows, in no particular order.
-    pub rows: Vec<Row>,
+    pub rows: Vec<JournalRow>,
 }
 
 /// The erasures of one transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Row {
+pub struct JournalRow {
     /// The row's ID in the journal table.
     pub id: Uuid,
     /// An encrypted [`Erased`].
@@ -61,9 +61,9 @@ pub struct Row {
 /// The journal table assigns sequence numbers without gaps. `last`, if known, is the number up to
 /// which objects must exist.
 #[must_use]
-pub fn missing(numbers: &BTreeSet<u64>, known: u64, last: Option<u64>) -> Option<u64> {
+pub fn first_missing_object(numbers: &BTreeSet<u64>, last_restored: u64, last: Option<u64>) -> Option<u64> {
     let last = last.max(numbers.last().copied())?;
-    let mut expected = known.saturating_add(1)..=last;
+    let mut expected = last_restored.saturating_add(1)..=last;
     expected.find(|number| !numbers.contains(number))
 }
 
@@ -73,12 +73,12 @@ mod base64_text {
 
     use super::STANDARD;
 
-    pub fn serialize<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(&STANDARD.encode(bytes))
+    pub fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&STANDARD.encode(bytes))
     }
 
-    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
-        let text = String::deserialize(from)?;
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
+        let text = String::deserialize(deserializer)?;
         STANDARD
             .decode(text)
             .map_err(|_| D::Error::custom("invalid base64"))
@@ -90,17 +90,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_object_is_json_that_anybody_reads() {
+    fn batch_round_trips_as_plain_json() {
         let text = r#"{"rows":[{"id":"01938e5a-0000-7000-8000-000000000001","sealed":"AAEC"}]}"#;
-        let rows: Rows = serde_json::from_str(text).unwrap();
+        let rows: JournalBatch = serde_json::from_str(text).unwrap();
         assert_eq!(rows.rows[0].sealed, [0, 1, 2]);
         assert_eq!(serde_json::to_string(&rows).unwrap(), text);
     }
 
     #[test]
-    fn a_number_that_is_left_out_is_noticed() {
+    fn detects_gap_in_sequence_numbers() {
         let missing =
-            |numbers: &[u64], known| missing(&numbers.iter().copied().collect(), known, None);
+            |numbers: &[u64], last_restored| first_missing_object(&numbers.iter().copied().collect(), last_restored, None);
         assert_eq!(missing(&[], 0), None);
         assert_eq!(missing(&[1, 2, 3], 0), None);
         assert_eq!(missing(&[2, 3], 0), Some(1));
@@ -112,9 +112,9 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_the_list_is_missed_too() {
-        let missing = |numbers: &[u64], known, last| {
-            missing(&numbers.iter().copied().collect(), known, Some(last))
+    fn detects_missing_objects_at_end_of_journal() {
+        let missing = |numbers: &[u64], last_restored, last| {
+            first_missing_object(&numbers.iter().copied().collect(), last_restored, Some(last))
         };
         assert_eq!(missing(&[1, 2, 3], 0, 3), None);
         assert_eq!(missing(&[1, 2], 0, 3), Some(3));

@@ -26,51 +26,51 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::order::Restored;
+use crate::order::RestoreOrigin;
 
 /// A log sequence number: a byte position in the WAL.
 pub type Lsn = u64;
 
 /// Describes the directory's contents to a human reader.
-pub const README: &str = "README.txt";
+pub const README_FILE: &str = "README.txt";
 /// A script that restores a backup without Domicile.
-pub const BY_HAND: &str = "restore-by-hand.sh";
+pub const MANUAL_RESTORE_SCRIPT: &str = "restore-by-hand.sh";
 /// Holds the [`LineageMetadata`].
-pub const LINE: &str = "line.json";
+pub const LINEAGE_FILE: &str = "line.json";
 /// Marks a store that has held workflow ledgers, which a restore must not omit.
-pub const WORKFLOWS: &str = "workflows.json";
+pub const WORKFLOWS_MARKER_FILE: &str = "workflows.json";
 /// Holds a base backup's metadata, and marks the backup as complete.
-pub const DONE: &str = "done.json";
+pub const BACKUP_METADATA_FILE: &str = "done.json";
 /// Suffix of a compressed and encrypted object.
-const PACKED: &str = ".zst.age";
+const PACKED_SUFFIX: &str = ".zst.age";
 
 /// Returns the key prefix of a store's backups.
 #[must_use]
-pub fn store_folder(prefix: Option<&str>, namespace: &str, store: &str) -> String {
+pub fn store_dir(prefix: Option<&str>, namespace: &str, store: &str) -> String {
     let prefix = prefix.map(|p| format!("{p}/")).unwrap_or_default();
     format!("{prefix}{namespace}/{store}/")
 }
 
 /// Returns a lineage's directory, relative to the store's directory.
 #[must_use]
-pub fn line_folder(store_uid: &str, term: u64) -> String {
+pub fn lineage_dir(store_uid: &str, term: u64) -> String {
     format!("{store_uid}_{term:08}/")
 }
 
 /// Returns the term in which the lineage in `dir` started. Returns `None` if `dir` is not a lineage
 /// directory or, given `store_uid`, belongs to another store.
 #[must_use]
-pub fn line_term(folder: &str, store_uid: Option<&str>) -> Option<u64> {
-    let (uid, term) = folder.strip_suffix('/')?.rsplit_once('_')?;
-    let ours = store_uid.is_none_or(|ours| ours == uid);
-    (ours && term.len() >= 8).then(|| term.parse().ok())?
+pub fn parse_lineage_term(dir: &str, store_uid: Option<&str>) -> Option<u64> {
+    let (uid, term) = dir.strip_suffix('/')?.rsplit_once('_')?;
+    let expected = store_uid.is_none_or(|expected| expected == uid);
+    (expected && term.len() >= 8).then(|| term.parse().ok())?
 }
 
 /// Returns the last eight characters of a public key, which identify the key.
 #[must_use]
-pub fn key_end(public: &str) -> &str {
-    let end = public.char_indices().rev().nth(7).map_or(0, |(at, _)| at);
-    public.get(end..).unwrap_or_default()
+pub fn key_suffix(public_key: &str) -> &str {
+    let suffix_start = public_key.char_indices().rev().nth(7).map_or(0, |(index, _)| index);
+    public_key.get(suffix_start..).unwrap_or_default()
 }
 
 /// Returns the name of a daily key in the Secret and in the bucket.
@@ -78,47 +78,47 @@ pub fn key_end(public: &str) -> &str {
 /// The name includes the public key's suffix, which is a checksum. If the Secret is lost, a second
 /// key is generated for the same day, and neither key may overwrite the other.
 #[must_use]
-pub fn key_name(day: &str, public: &str) -> String {
-    format!("{day}.{}", key_end(public))
+pub fn key_name(day: &str, public_key: &str) -> String {
+    format!("{day}.{}", key_suffix(public_key))
 }
 
 /// Returns the day in a key name. Older key names consist of the day alone.
 #[must_use]
-pub fn day_of_key(name: &str) -> &str {
+pub fn day_from_key_name(name: &str) -> &str {
     name.split('.').next().unwrap_or(name)
 }
 
 /// Directory of the escrowed backup keys, which are encrypted to the recovery recipient. Relative
 /// to the store's directory.
-pub const KEYS: &str = "keys/";
+pub const KEYS_DIR: &str = "keys/";
 /// Directory of the escrowed keys of workflows whose ledger is in the store.
-pub const WORKFLOW_KEYS: &str = "workflow-keys/";
+pub const WORKFLOW_KEYS_DIR: &str = "workflow-keys/";
 
 /// Returns the object name of a day's escrowed private key.
 #[must_use]
-pub fn key(day: &str, public: &str) -> String {
-    format!("{KEYS}{}.age", key_name(day, public))
+pub fn daily_key_path(day: &str, public_key: &str) -> String {
+    format!("{KEYS_DIR}{}.age", key_name(day, public_key))
 }
 
 /// Returns the day in an object name built by [`daily_key_path`].
 #[must_use]
-pub fn key_day(name: &str) -> Option<&str> {
-    let name = name.strip_prefix(KEYS)?.strip_suffix(".age")?;
-    Some(day_of_key(name))
+pub fn day_from_key_path(name: &str) -> Option<&str> {
+    let name = name.strip_prefix(KEYS_DIR)?.strip_suffix(".age")?;
+    Some(day_from_key_name(name))
 }
 
 /// Returns the object name of an escrowed workflow key. `key` is its name in the workflow's Secret.
 /// `set` identifies the Secret, because the replacement of a lost Secret has different keys under
 /// the same names.
 #[must_use]
-pub fn workflow_key(workflow: &str, set: &str, key: &str) -> String {
-    format!("{WORKFLOW_KEYS}{workflow}/{set}/{key}.age")
+pub fn workflow_key_path(workflow: &str, set: &str, key: &str) -> String {
+    format!("{WORKFLOW_KEYS_DIR}{workflow}/{set}/{key}.age")
 }
 
 /// Splits an object name built by [`workflow_key_path`] into workflow, key set and key name.
 #[must_use]
-pub fn workflow_key_parts(name: &str) -> Option<(&str, &str, &str)> {
-    let name = name.strip_prefix(WORKFLOW_KEYS)?.strip_suffix(".age")?;
+pub fn parse_workflow_key_path(name: &str) -> Option<(&str, &str, &str)> {
+    let name = name.strip_prefix(WORKFLOW_KEYS_DIR)?.strip_suffix(".age")?;
     let (workflow, rest) = name.split_once('/')?;
     let (set, key) = rest.split_once('/')?;
     Some((workflow, set, key))
@@ -127,7 +127,7 @@ pub fn workflow_key_parts(name: &str) -> Option<(&str, &str, &str)> {
 /// Properties shared by all backups and WAL of a lineage, stored in `line.json`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Line {
+pub struct LineageMetadata {
     /// PostgreSQL's system identifier.
     pub system_identifier: String,
     /// WAL segment size in bytes.
@@ -145,72 +145,72 @@ pub struct Line {
     pub begun_at: Option<Timestamp>,
     /// The restore that created the store, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub restored: Option<Restored>,
+    pub restored: Option<RestoreOrigin>,
 }
 
 /// The parsed object name of a WAL segment or timeline history file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LogObject {
+pub struct WalObject {
     /// The term of the primary that archived the file.
     pub term: u64,
     /// PostgreSQL's name of the file.
     pub file: String,
     /// Length of a partial segment in bytes, or `None` if the file is complete.
-    pub upto: Option<u64>,
+    pub partial_len: Option<u64>,
 }
 
-impl LogObject {
+impl WalObject {
     /// Returns the object name, relative to the lineage's directory.
     #[must_use]
     pub fn name(&self) -> String {
-        let upto = self.upto.map(|at| format!(".{at:08X}")).unwrap_or_default();
-        format!("{}{}{upto}{PACKED}", log_folder(self.term), self.file)
+        let len_suffix = self.partial_len.map(|len| format!(".{len:08X}")).unwrap_or_default();
+        format!("{}{}{len_suffix}{PACKED_SUFFIX}", wal_dir(self.term), self.file)
     }
 
     /// Parses an object name. Returns `None` if it is not a WAL object.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         let (term, rest) = name.strip_prefix("wal/")?.split_once('/')?;
-        let file = rest.strip_suffix(PACKED)?;
-        let (file, upto) = match file.split_once('.') {
+        let file = rest.strip_suffix(PACKED_SUFFIX)?;
+        let (file, partial_len) = match file.split_once('.') {
             Some((_, "history")) | None => (file, None),
-            Some((file, upto)) => (file, Some(u64::from_str_radix(upto, 16).ok()?)),
+            Some((file, partial_len)) => (file, Some(u64::from_str_radix(partial_len, 16).ok()?)),
         };
         Some(Self {
             term: term.parse().ok()?,
             file: file.to_owned(),
-            upto,
+            partial_len,
         })
     }
 }
 
 /// Returns the directory of the WAL that was archived in `term`.
 #[must_use]
-pub fn log_folder(term: u64) -> String {
+pub fn wal_dir(term: u64) -> String {
     format!("wal/{term:08}/")
 }
 
 #[must_use]
-pub fn base_folder(id: &str) -> String {
+pub fn base_backup_dir(id: &str) -> String {
     format!("base/{id}/")
 }
 
 /// Returns the object name of a base backup chunk.
 #[must_use]
-pub fn base_piece(id: &str, number: u64) -> String {
+pub fn base_backup_chunk_path(id: &str, number: u64) -> String {
     format!("base/{id}/{number:06}.age")
 }
 
 /// Returns the name of an erasure journal object. Sequence numbers start at 1 and have no gaps,
 /// even across terms.
 #[must_use]
-pub fn erased(term: u64, number: u64) -> String {
+pub fn journal_object_path(term: u64, number: u64) -> String {
     format!("erased/{term:08}/{number:010}.json")
 }
 
 /// Returns the sequence number in a name built by [`journal_object_path`].
 #[must_use]
-pub fn erased_number(name: &str) -> Option<u64> {
+pub fn parse_journal_number(name: &str) -> Option<u64> {
     let (_, number) = name.strip_prefix("erased/")?.split_once('/')?;
     number.strip_suffix(".json")?.parse().ok()
 }
@@ -218,30 +218,30 @@ pub fn erased_number(name: &str) -> Option<u64> {
 /// Returns PostgreSQL's file name for a WAL segment.
 #[must_use]
 pub fn segment_name(timeline: u32, number: u64, segment_bytes: u64) -> String {
-    let per_id = 0x1_0000_0000 / segment_bytes.max(1);
-    let per_id = per_id.max(1);
+    let segments_per_xlog_id = 0x1_0000_0000 / segment_bytes.max(1);
+    let segments_per_xlog_id = segments_per_xlog_id.max(1);
     format!(
         "{timeline:08X}{:08X}{:08X}",
-        number / per_id,
-        number % per_id
+        number / segments_per_xlog_id,
+        number % segments_per_xlog_id
     )
 }
 
 /// Parses a WAL segment's file name into its timeline and segment number.
 #[must_use]
-pub fn segment(file: &str, segment_bytes: u64) -> Option<(u32, u64)> {
-    let hex = file.len() == 24 && file.bytes().all(|b| b.is_ascii_hexdigit());
-    let part = |at: usize| u64::from_str_radix(file.get(at..at + 8)?, 16).ok();
+pub fn parse_segment_name(file: &str, segment_bytes: u64) -> Option<(u32, u64)> {
+    let is_hex = file.len() == 24 && file.bytes().all(|b| b.is_ascii_hexdigit());
+    let part = |offset: usize| u64::from_str_radix(file.get(offset..offset + 8)?, 16).ok();
     let (timeline, high, low) = (part(0)?, part(8)?, part(16)?);
-    let per_id = 0x1_0000_0000_u64.checked_div(segment_bytes)?;
-    let number = high.checked_mul(per_id)?.checked_add(low)?;
-    hex.then_some((u32::try_from(timeline).ok()?, number))
+    let segments_per_xlog_id = 0x1_0000_0000_u64.checked_div(segment_bytes)?;
+    let number = high.checked_mul(segments_per_xlog_id)?.checked_add(low)?;
+    is_hex.then_some((u32::try_from(timeline).ok()?, number))
 }
 
 /// Formats an LSN as PostgreSQL does, such as `1/3000028`.
 #[must_use]
-pub fn show_lsn(at: Lsn) -> String {
-    format!("{:X}/{:X}", at >> 32, at & 0xFFFF_FFFF)
+pub fn format_lsn(lsn: Lsn) -> String {
+    format!("{:X}/{:X}", lsn >> 32, lsn & 0xFFFF_FFFF)
 }
 
 /// Parses an LSN in PostgreSQL's format.
@@ -258,40 +258,40 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn folders_tell_whose_they_are() {
+    fn directory_and_key_names_identify_their_owner() {
         assert_eq!(
-            store_folder(Some("prod"), "records", "a"),
+            store_dir(Some("prod"), "records", "a"),
             "prod/records/a/"
         );
-        let folder = line_folder("1-2", 7);
-        assert_eq!(line_term(&folder, Some("1-2")), Some(7));
-        assert_eq!(line_term(&folder, None), Some(7));
-        assert_eq!(line_term(&folder, Some("2")), None);
+        let dir = lineage_dir("1-2", 7);
+        assert_eq!(parse_lineage_term(&dir, Some("1-2")), Some(7));
+        assert_eq!(parse_lineage_term(&dir, None), Some(7));
+        assert_eq!(parse_lineage_term(&dir, Some("2")), None);
         for other in ["keys/", "README.txt", "a_b/"] {
-            assert_eq!(line_term(other, None), None, "{other}");
+            assert_eq!(parse_lineage_term(other, None), None, "{other}");
         }
-        let key = key("2026-11-22", "age1pq1abcdefghij");
+        let key = daily_key_path("2026-11-22", "age1pq1abcdefghij");
         assert_eq!(key, "keys/2026-11-22.cdefghij.age");
-        assert_eq!(key_day(&key), Some("2026-11-22"));
-        let of_workflow = workflow_key("readers", "3f9a01c2", "hash");
+        assert_eq!(day_from_key_path(&key), Some("2026-11-22"));
+        let path = workflow_key_path("readers", "3f9a01c2", "hash");
         assert_eq!(
-            workflow_key_parts(&of_workflow),
+            parse_workflow_key_path(&path),
             Some(("readers", "3f9a01c2", "hash"))
         );
     }
 
     proptest! {
         #[test]
-        fn what_is_named_is_read(term in 0u64..1 << 40, timeline in 1u32.., number in 0u64..1 << 40, upto in proptest::option::of(0u64..1 << 30)) {
+        fn object_names_round_trip(term in 0u64..1 << 40, timeline in 1u32.., number in 0u64..1 << 40, partial_len in proptest::option::of(0u64..1 << 30)) {
             let bytes = 4 << 20;
             let file = segment_name(timeline, number, bytes);
-            prop_assert_eq!(segment(&file, bytes), Some((timeline, number)));
-            let object = LogObject { term, file, upto };
-            prop_assert_eq!(LogObject::parse(&object.name()), Some(object));
-            let history = LogObject { term, file: format!("{timeline:08X}.history"), upto: None };
-            prop_assert_eq!(LogObject::parse(&history.name()), Some(history));
-            prop_assert_eq!(erased_number(&erased(term, number)), Some(number));
-            prop_assert_eq!(parse_lsn(&show_lsn(number)), Some(number));
+            prop_assert_eq!(parse_segment_name(&file, bytes), Some((timeline, number)));
+            let object = WalObject { term, file, partial_len };
+            prop_assert_eq!(WalObject::parse(&object.name()), Some(object));
+            let history = WalObject { term, file: format!("{timeline:08X}.history"), partial_len: None };
+            prop_assert_eq!(WalObject::parse(&history.name()), Some(history));
+            prop_assert_eq!(parse_journal_number(&journal_object_path(term, number)), Some(number));
+            prop_assert_eq!(parse_lsn(&format_lsn(number)), Some(number));
         }
     }
 }

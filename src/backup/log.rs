@@ -8,141 +8,141 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 
 use crate::bucket::BucketObject;
-use crate::layout::{LogObject, Lsn, segment};
+use crate::layout::{WalObject, Lsn, parse_segment_name};
 
 /// Upper bound on the number of segments that an archiver uploads concurrently.
-pub(crate) const ON_THEIR_WAY: u64 = 8;
+pub(crate) const MAX_SEGMENTS_IN_FLIGHT: u64 = 8;
 
 /// The archived WAL segments and timeline history files of one lineage.
 #[derive(Clone, Debug, Default)]
-pub struct Log {
+pub struct WalIndex {
     segment_bytes: u64,
     /// Keyed by segment number and timeline.
-    files: BTreeMap<(u64, u32), KeptLogFile>,
-    histories: BTreeMap<u32, LogObject>,
+    segments: BTreeMap<(u64, u32), ArchivedSegment>,
+    histories: BTreeMap<u32, WalObject>,
 }
 
 /// A WAL segment in the bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeptLogFile {
+pub struct ArchivedSegment {
     /// The object that holds the most of the segment.
-    pub object: LogObject,
+    pub object: WalObject,
     /// When that object was written.
     pub written: Timestamp,
 }
 
-impl Log {
+impl WalIndex {
     /// Builds the index from a listing, ignoring objects other than WAL files.
     #[must_use]
     pub fn new(objects: &[BucketObject], segment_bytes: u64) -> Self {
-        let mut log = Self {
+        let mut index = Self {
             segment_bytes,
             ..Self::default()
         };
         for object in objects {
-            let Some(parsed) = LogObject::parse(&object.name) else {
+            let Some(parsed) = WalObject::parse(&object.name) else {
                 continue;
             };
             if let Some(timeline) = parsed.file.strip_suffix(".history") {
                 if let Ok(timeline) = u32::from_str_radix(timeline, 16) {
-                    let known = log.histories.get(&timeline);
-                    if known.is_none_or(|known| known.term <= parsed.term) {
-                        log.histories.insert(timeline, parsed);
+                    let existing = index.histories.get(&timeline);
+                    if existing.is_none_or(|existing| existing.term <= parsed.term) {
+                        index.histories.insert(timeline, parsed);
                     }
                 }
                 continue;
             }
-            let Some((timeline, number)) = segment(&parsed.file, segment_bytes) else {
+            let Some((timeline, number)) = parse_segment_name(&parsed.file, segment_bytes) else {
                 continue;
             };
-            let found = KeptLogFile {
+            let candidate = ArchivedSegment {
                 object: parsed,
-                written: object.written,
+                written: object.last_modified,
             };
-            let place = log.files.entry((number, timeline)).or_insert(found.clone());
-            if found.object.rank() > place.object.rank() {
-                *place = found;
+            let best = index.segments.entry((number, timeline)).or_insert(candidate.clone());
+            if candidate.object.rank() > best.object.rank() {
+                *best = candidate;
             }
         }
-        log
+        index
     }
 
     /// Returns the object for a WAL file, given PostgreSQL's name of the file.
     #[must_use]
-    pub fn find(&self, file: &str) -> Option<&LogObject> {
+    pub fn find(&self, file: &str) -> Option<&WalObject> {
         if let Some(timeline) = file.strip_suffix(".history") {
             return self.histories.get(&u32::from_str_radix(timeline, 16).ok()?);
         }
-        let (timeline, number) = segment(file, self.segment_bytes)?;
-        Some(&self.files.get(&(number, timeline))?.object)
+        let (timeline, number) = parse_segment_name(file, self.segment_bytes)?;
+        Some(&self.segments.get(&(number, timeline))?.object)
     }
 
     /// Returns the end LSN of the archived WAL and the time at which it was written, or `None` if
     /// nothing is archived.
     #[must_use]
     pub fn end(&self) -> Option<(Lsn, Timestamp)> {
-        let (number, _) = *self.files.last_key_value()?.0;
-        let last = self.files.range((number, 0)..);
-        let end = |kept: &KeptLogFile| kept.object.upto.unwrap_or(self.segment_bytes);
-        last.map(|(_, kept)| (number * self.segment_bytes + end(kept), kept.written))
+        let (number, _) = *self.segments.last_key_value()?.0;
+        let last = self.segments.range((number, 0)..);
+        let archived_len = |archived: &ArchivedSegment| archived.object.partial_len.unwrap_or(self.segment_bytes);
+        last.map(|(_, archived)| (number * self.segment_bytes + archived_len(archived), archived.written))
             .max()
     }
 
     /// Returns the LSN from which archiving must resume. Segments are uploaded concurrently, so an
     /// archiver that crashed may have left a gap near the end.
     #[must_use]
-    pub fn goes_on_at(&self) -> Option<Lsn> {
+    pub fn resume_lsn(&self) -> Option<Lsn> {
         let (end, _) = self.end()?;
-        let ((first, _), _) = self.files.first_key_value()?;
-        let certain = end.saturating_sub(ON_THEIR_WAY * self.segment_bytes);
-        let gap = self.gap(certain.max(first * self.segment_bytes));
+        let ((first, _), _) = self.segments.first_key_value()?;
+        let window_start = end.saturating_sub(MAX_SEGMENTS_IN_FLIGHT * self.segment_bytes);
+        let gap = self.first_gap(window_start.max(first * self.segment_bytes));
         Some(gap.map_or(end, |(from, _)| from))
     }
 
     #[must_use]
-    pub fn timeline(&self) -> Option<u32> {
-        self.files.keys().map(|(_, timeline)| *timeline).max()
+    pub fn latest_timeline(&self) -> Option<u32> {
+        self.segments.keys().map(|(_, timeline)| *timeline).max()
     }
 
     /// Returns the term in which the last segment of the latest timeline was archived.
     #[must_use]
     pub fn last_term(&self) -> Option<u64> {
-        let newest = self.timeline()?;
-        let mut last = self.files.iter().rev();
+        let newest = self.latest_timeline()?;
+        let mut last = self.segments.iter().rev();
         let last = last.find(|((_, timeline), _)| *timeline == newest);
-        last.map(|(_, kept)| kept.object.term)
+        last.map(|(_, archived)| archived.object.term)
     }
 
     /// Returns the write time of the oldest segment.
     #[must_use]
-    pub fn begun_at(&self) -> Option<Timestamp> {
-        self.files.values().map(|kept| kept.written).min()
+    pub fn first_write_time(&self) -> Option<Timestamp> {
+        self.segments.values().map(|archived| archived.written).min()
     }
 
     /// Returns the write time of the last segment before the one that contains `lsn`.
     #[must_use]
-    pub fn written_before(&self, at: Lsn) -> Option<Timestamp> {
-        let number = at.checked_div(self.segment_bytes)?;
-        let last = self.files.range(..(number, 0)).next_back();
-        last.map(|(_, kept)| kept.written)
+    pub fn last_write_time_before(&self, lsn: Lsn) -> Option<Timestamp> {
+        let number = lsn.checked_div(self.segment_bytes)?;
+        let last = self.segments.range(..(number, 0)).next_back();
+        last.map(|(_, archived)| archived.written)
     }
 
     /// Returns the start and end LSN of the first gap at or after `from`.
     #[must_use]
-    pub fn gap(&self, from: Lsn) -> Option<(Lsn, Lsn)> {
+    pub fn first_gap(&self, from: Lsn) -> Option<(Lsn, Lsn)> {
         let bytes = self.segment_bytes.max(1);
         let mut next = from / bytes;
-        for (number, _) in self.files.range((next, 0)..).map(|(key, _)| *key) {
+        for (number, _) in self.segments.range((next, 0)..).map(|(key, _)| *key) {
             if number > next {
                 return Some((next * bytes, number * bytes));
             }
             // A partial segment that is followed by another segment is a gap, unless another
             // timeline has the complete segment.
-            let whole = self
-                .files
+            let complete = self
+                .segments
                 .range((number, 0)..=(number, u32::MAX))
-                .any(|(_, kept)| kept.object.upto.is_none());
-            next = if whole { number + 1 } else { number };
+                .any(|(_, archived)| archived.object.partial_len.is_none());
+            next = if complete { number + 1 } else { number };
         }
         let end = self.end().map_or(0, |(end, _)| end);
         (end / bytes > next).then(|| (next * bytes, (end / bytes) * bytes))
@@ -150,21 +150,21 @@ impl Log {
 
     /// Returns the segments that lie entirely before `cutoff`, and the objects that other objects
     /// supersede.
-    pub fn done_with<'o>(
+    pub fn obsolete_objects<'o>(
         &'o self,
         objects: &'o [BucketObject],
-        upto: Lsn,
+        cutoff: Lsn,
     ) -> impl Iterator<Item = &'o BucketObject> {
         let bytes = self.segment_bytes;
         objects.iter().filter(move |object| {
-            let Some(parsed) = LogObject::parse(&object.name) else {
+            let Some(parsed) = WalObject::parse(&object.name) else {
                 return false;
             };
-            let Some((timeline, number)) = segment(&parsed.file, bytes) else {
+            let Some((timeline, number)) = parse_segment_name(&parsed.file, bytes) else {
                 return false;
             };
-            let best = self.files.get(&(number, timeline));
-            (number + 1) * bytes <= upto
+            let best = self.segments.get(&(number, timeline));
+            (number + 1) * bytes <= cutoff
                 || best.is_some_and(|best| best.object.rank() > parsed.rank())
         })
     }
@@ -172,13 +172,13 @@ impl Log {
 
 /// Orders the objects of one segment: the longer object ranks higher, and the later term breaks
 /// ties.
-pub(crate) fn rank(upto: Option<u64>, term: u64) -> (u64, u64) {
-    (upto.unwrap_or(u64::MAX), term)
+pub(crate) fn rank(partial_len: Option<u64>, term: u64) -> (u64, u64) {
+    (partial_len.unwrap_or(u64::MAX), term)
 }
 
-impl LogObject {
+impl WalObject {
     fn rank(&self) -> (u64, u64) {
-        rank(self.upto, self.term)
+        rank(self.partial_len, self.term)
     }
 }
 
@@ -187,67 +187,67 @@ pub(crate) mod tests {
     use super::*;
     use crate::layout::segment_name;
 
-    pub const BYTES: u64 = 4 << 20;
+    pub const SEGMENT_BYTES: u64 = 4 << 20;
 
     /// Returns a WAL object whose write time grows with its segment number, at a few segments per
     /// day.
-    pub fn object(term: u64, timeline: u32, number: u64, upto: Option<u64>) -> BucketObject {
-        let file = segment_name(timeline, number, BYTES);
+    pub fn wal_object(term: u64, timeline: u32, number: u64, partial_len: Option<u64>) -> BucketObject {
+        let file = segment_name(timeline, number, SEGMENT_BYTES);
         BucketObject {
-            name: LogObject { term, file, upto }.name(),
+            name: WalObject { term, file, partial_len }.name(),
             bytes: 1,
-            written: Timestamp::from_second(i64::try_from(number).unwrap() * 20_000).unwrap(),
+            last_modified: Timestamp::from_second(i64::try_from(number).unwrap() * 20_000).unwrap(),
         }
     }
 
     #[test]
-    fn the_fullest_of_several_objects_counts() {
+    fn longest_object_of_a_segment_wins() {
         let objects = [
-            object(1, 1, 5, None),
-            object(1, 1, 6, Some(100)),
-            object(1, 1, 6, Some(300)),
-            object(2, 2, 6, Some(400)),
+            wal_object(1, 1, 5, None),
+            wal_object(1, 1, 6, Some(100)),
+            wal_object(1, 1, 6, Some(300)),
+            wal_object(2, 2, 6, Some(400)),
         ];
-        let log = Log::new(&objects, BYTES);
-        assert_eq!(log.end().unwrap().0, 6 * BYTES + 400);
-        assert_eq!((log.timeline(), log.last_term()), (Some(2), Some(2)));
-        assert_eq!(log.begun_at(), Some(objects[0].written));
-        let found = |timeline| log.find(&segment_name(timeline, 6, BYTES)).unwrap().upto;
-        assert_eq!((found(1), found(2)), (Some(300), Some(400)));
-        assert_eq!(log.find(&segment_name(3, 6, BYTES)), None);
-        assert_eq!(log.gap(5 * BYTES), None);
-        let gone: Vec<_> = log.done_with(&objects, 6 * BYTES).collect();
-        assert_eq!(gone, [&objects[0], &objects[1]]);
+        let index = WalIndex::new(&objects, SEGMENT_BYTES);
+        assert_eq!(index.end().unwrap().0, 6 * SEGMENT_BYTES + 400);
+        assert_eq!((index.latest_timeline(), index.last_term()), (Some(2), Some(2)));
+        assert_eq!(index.first_write_time(), Some(objects[0].last_modified));
+        let len_on_timeline = |timeline| index.find(&segment_name(timeline, 6, SEGMENT_BYTES)).unwrap().partial_len;
+        assert_eq!((len_on_timeline(1), len_on_timeline(2)), (Some(300), Some(400)));
+        assert_eq!(index.find(&segment_name(3, 6, SEGMENT_BYTES)), None);
+        assert_eq!(index.first_gap(5 * SEGMENT_BYTES), None);
+        let obsolete: Vec<_> = index.obsolete_objects(&objects, 6 * SEGMENT_BYTES).collect();
+        assert_eq!(obsolete, [&objects[0], &objects[1]]);
     }
 
     #[test]
-    fn a_file_that_is_missing_or_half_there_is_a_gap() {
-        let log = |objects: &[BucketObject]| Log::new(objects, BYTES);
-        let missing = log(&[object(1, 1, 5, None), object(1, 1, 7, Some(1))]);
-        assert_eq!(missing.gap(5 * BYTES), Some((6 * BYTES, 7 * BYTES)));
-        assert_eq!(missing.gap(7 * BYTES), None);
-        let last = missing.written_before(6 * BYTES);
-        assert_eq!(last, Some(object(1, 1, 5, None).written));
-        let half = log(&[object(1, 1, 5, Some(9)), object(2, 2, 6, None)]);
-        assert_eq!(half.gap(5 * BYTES), Some((5 * BYTES, 6 * BYTES)));
+    fn missing_or_partial_segment_is_a_gap() {
+        let build_index = |objects: &[BucketObject]| WalIndex::new(objects, SEGMENT_BYTES);
+        let missing = build_index(&[wal_object(1, 1, 5, None), wal_object(1, 1, 7, Some(1))]);
+        assert_eq!(missing.first_gap(5 * SEGMENT_BYTES), Some((6 * SEGMENT_BYTES, 7 * SEGMENT_BYTES)));
+        assert_eq!(missing.first_gap(7 * SEGMENT_BYTES), None);
+        let last = missing.last_write_time_before(6 * SEGMENT_BYTES);
+        assert_eq!(last, Some(wal_object(1, 1, 5, None).last_modified));
+        let partial = build_index(&[wal_object(1, 1, 5, Some(9)), wal_object(2, 2, 6, None)]);
+        assert_eq!(partial.first_gap(5 * SEGMENT_BYTES), Some((5 * SEGMENT_BYTES, 6 * SEGMENT_BYTES)));
         // The next timeline has the complete segment, including the part from the previous
         // timeline.
-        let followed = log(&[
-            object(1, 1, 5, Some(9)),
-            object(2, 2, 5, None),
-            object(2, 2, 6, Some(3)),
+        let followed = build_index(&[
+            wal_object(1, 1, 5, Some(9)),
+            wal_object(2, 2, 5, None),
+            wal_object(2, 2, 6, Some(3)),
         ]);
-        assert_eq!(followed.gap(5 * BYTES), None);
-        assert_eq!(followed.goes_on_at(), Some(6 * BYTES + 3));
-        assert_eq!(missing.goes_on_at(), Some(6 * BYTES));
-        let mut objects = vec![object(1, 1, 5, None)];
-        objects.extend((7..=7 + ON_THEIR_WAY).map(|number| object(1, 1, number, None)));
-        let lost_long_ago = log(&objects);
+        assert_eq!(followed.first_gap(5 * SEGMENT_BYTES), None);
+        assert_eq!(followed.resume_lsn(), Some(6 * SEGMENT_BYTES + 3));
+        assert_eq!(missing.resume_lsn(), Some(6 * SEGMENT_BYTES));
+        let mut objects = vec![wal_object(1, 1, 5, None)];
+        objects.extend((7..=7 + MAX_SEGMENTS_IN_FLIGHT).map(|number| wal_object(1, 1, number, None)));
+        let old_gap = build_index(&objects);
         assert_eq!(
-            lost_long_ago.goes_on_at(),
-            lost_long_ago.end().map(|(end, _)| end)
+            old_gap.resume_lsn(),
+            old_gap.end().map(|(end, _)| end)
         );
         // The first segment that a backup needs is missing.
-        assert_eq!(followed.gap(4 * BYTES), Some((4 * BYTES, 5 * BYTES)));
+        assert_eq!(followed.first_gap(4 * SEGMENT_BYTES), Some((4 * SEGMENT_BYTES, 5 * SEGMENT_BYTES)));
     }
 }

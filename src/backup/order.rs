@@ -7,19 +7,19 @@ use domicile_api::privacy_data_store::Database;
 use domicile_api::store_backup::{Restore, RestorePoint, RestorePointType};
 use serde::{Deserialize, Serialize};
 
-use crate::backups::Moment;
+use crate::backups::RecoveryTarget;
 use crate::layout::parse_lsn;
 
 /// The file's key in the Secret `STORE-restore`.
-pub const ORDER: &str = "restore.json";
+pub const RESTORE_REQUEST_FILE: &str = "restore.json";
 
 /// The parameters of a restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Order {
+pub struct RestoreRequest {
     /// The source store, as `NAMESPACE/NAME`.
     pub store: String,
-    pub moment: Moment,
+    #[serde(rename = "moment")] pub recovery_target: RecoveryTarget,
     /// The new store, as `NAMESPACE/NAME`. `None` for a restore test.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub into: Option<String>,
@@ -47,13 +47,13 @@ pub struct Order {
 /// record it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Restored {
+pub struct RestoreOrigin {
     /// The source store, as `NAMESPACE/NAME`.
     pub store: String,
-    pub moment: Moment,
+    #[serde(rename = "moment")] pub recovery_target: RecoveryTarget,
 }
 
-impl Order {
+impl RestoreRequest {
     /// Builds the request from the restore spec, namespace, name and database of the new store.
     /// Fails if the recovery target is invalid.
     pub fn new(
@@ -67,7 +67,7 @@ impl Order {
         };
         Ok(Self {
             store,
-            moment: moment(&restore.to)?,
+            recovery_target: parse_recovery_target(&restore.to)?,
             into: Some(format!("{namespace}/{name}")),
             database: database.name.clone(),
             owner: Some(database.owner.clone()),
@@ -79,30 +79,30 @@ impl Order {
     }
 
     #[must_use]
-    pub fn restored(&self) -> Restored {
-        Restored {
+    pub fn origin(&self) -> RestoreOrigin {
+        RestoreOrigin {
             store: self.store.clone(),
-            moment: self.moment,
+            recovery_target: self.recovery_target,
         }
     }
 }
 
 /// Converts `spec.restore.to` to a recovery target. Fails if the field that its type requires is
 /// missing or invalid.
-pub fn moment(point: &RestorePoint) -> Result<Moment, String> {
+pub fn parse_recovery_target(point: &RestorePoint) -> Result<RecoveryTarget, String> {
     match point.kind {
-        RestorePointType::Latest => Ok(Moment::Latest),
+        RestorePointType::Latest => Ok(RecoveryTarget::Latest),
         RestorePointType::Time => {
             let time = point
                 .time
                 .as_ref()
                 .ok_or("spec.restore.to.time is required when spec.restore.to.type is Time")?;
-            Ok(Moment::Time(time.0))
+            Ok(RecoveryTarget::Time(time.0))
         }
         RestorePointType::Lsn => {
             let lsn = point.lsn.as_deref().and_then(parse_lsn);
             let lsn = lsn.ok_or("spec.restore.to.lsn must be a valid LSN, such as 1/3000028")?;
-            Ok(Moment::Position(lsn))
+            Ok(RecoveryTarget::Position(lsn))
         }
     }
 }
@@ -112,29 +112,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_store_asks_for_survives_the_file() {
-        for (to, moment) in [
-            (r#"{}"#, Moment::Latest),
+    fn request_from_spec_round_trips_through_json() {
+        for (to, expected) in [
+            (r#"{}"#, RecoveryTarget::Latest),
             (
                 r#"{"type":"Time","time":"1970-01-01T00:00:07Z"}"#,
-                Moment::Time("1970-01-01T00:00:07Z".parse().unwrap()),
+                RecoveryTarget::Time("1970-01-01T00:00:07Z".parse().unwrap()),
             ),
             (
                 r#"{"type":"LSN","lsn":"1/10"}"#,
-                Moment::Position(0x1_0000_0010),
+                RecoveryTarget::Position(0x1_0000_0010),
             ),
         ] {
             let text = format!(r#"{{"locationRef":{{"name":"b"}},"store":"old","to":{to}}}"#);
             let restore = serde_json::from_str(&text).unwrap();
-            let order = Order::new(&restore, ("ns", "new"), &Database::default()).unwrap();
-            assert_eq!((order.store.as_str(), order.moment), ("ns/old", moment));
-            let file = serde_json::to_vec(&order).unwrap();
-            assert_eq!(serde_json::from_slice::<Order>(&file).unwrap(), order);
+            let request = RestoreRequest::new(&restore, ("ns", "new"), &Database::default()).unwrap();
+            assert_eq!((request.store.as_str(), request.recovery_target), ("ns/old", expected));
+            let json = serde_json::to_vec(&request).unwrap();
+            assert_eq!(serde_json::from_slice::<RestoreRequest>(&json).unwrap(), request);
         }
         let point = RestorePoint {
             kind: RestorePointType::Time,
             ..RestorePoint::default()
         };
-        assert!(moment(&point).is_err());
+        assert!(parse_recovery_target(&point).is_err());
     }
 }

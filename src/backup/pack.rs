@@ -7,31 +7,31 @@ use std::io::Read;
 use domicile_shared::sealing::{Keys, seal};
 
 /// A zstd level that is fast enough to keep up with the disk and the network.
-pub const LEVEL: i32 = 1;
+pub const COMPRESSION_LEVEL: i32 = 1;
 
 /// Compresses `plaintext` and encrypts it to `recipient`. Fails if `recipient` is not a valid
 /// public key.
-pub fn pack(recipient: &str, plain: &[u8]) -> Result<Vec<u8>, String> {
-    let small = zstd::bulk::compress(plain, LEVEL)
+pub fn compress_and_encrypt(recipient: &str, plaintext: &[u8]) -> Result<Vec<u8>, String> {
+    let compressed = zstd::bulk::compress(plaintext, COMPRESSION_LEVEL)
         .map_err(|e| format!("failed to compress backup data: {e}"))?;
-    seal(recipient, &small)
+    seal(recipient, &compressed)
 }
 
 /// Reverses [`compress_and_encrypt`]. Fails if no key matches, the data is corrupt, or the result
 /// exceeds `max_bytes`.
-pub fn unpack(keys: &Keys, sealed: &[u8], most: usize) -> Result<Vec<u8>, String> {
-    let small = keys.open(sealed)?;
-    let reader = zstd::stream::read::Decoder::new(small);
-    let mut plain = Vec::new();
-    let limit = u64::try_from(most).unwrap_or(u64::MAX).saturating_add(1);
-    let read = reader.and_then(|reader| reader.take(limit).read_to_end(&mut plain));
-    read.map_err(|e| format!("is corrupt: {e}"))?;
-    if plain.len() > most {
+pub fn decrypt_and_decompress(keys: &Keys, ciphertext: &[u8], max_bytes: usize) -> Result<Vec<u8>, String> {
+    let compressed = keys.open(ciphertext)?;
+    let reader = zstd::stream::read::Decoder::new(compressed);
+    let mut plaintext = Vec::new();
+    let limit = u64::try_from(max_bytes).unwrap_or(u64::MAX).saturating_add(1);
+    let result = reader.and_then(|reader| reader.take(limit).read_to_end(&mut plaintext));
+    result.map_err(|e| format!("is corrupt: {e}"))?;
+    if plaintext.len() > max_bytes {
         return Err(format!(
-            "exceeds the size limit of {most} bytes when decompressed"
+            "exceeds the size limit of {max_bytes} bytes when decompressed"
         ));
     }
-    Ok(plain)
+    Ok(plaintext)
 }
 
 #[cfg(test)]
@@ -40,15 +40,15 @@ mod tests {
     use domicile_shared::sealing::KeyPair;
 
     #[test]
-    fn what_is_packed_is_unpacked_by_the_key_alone() {
+    fn round_trips_only_with_matching_key() {
         let (key, other) = (KeyPair::new(), KeyPair::new());
-        let plain = vec![7; 100_000];
-        let sealed = pack(&key.public, &plain).unwrap();
-        assert!(sealed.len() < 5000);
+        let plaintext = vec![7; 100_000];
+        let ciphertext = compress_and_encrypt(&key.public, &plaintext).unwrap();
+        assert!(ciphertext.len() < 5000);
         let keys = Keys::new([other.private(), key.private()]).unwrap();
-        assert_eq!(unpack(&keys, &sealed, plain.len()).unwrap(), plain);
-        assert!(unpack(&keys, &sealed, 99_999).is_err());
-        let none = Keys::new([other.private()]).unwrap();
-        assert!(unpack(&none, &sealed, plain.len()).is_err());
+        assert_eq!(decrypt_and_decompress(&keys, &ciphertext, plaintext.len()).unwrap(), plaintext);
+        assert!(decrypt_and_decompress(&keys, &ciphertext, 99_999).is_err());
+        let wrong_keys = Keys::new([other.private()]).unwrap();
+        assert!(decrypt_and_decompress(&wrong_keys, &ciphertext, plaintext.len()).is_err());
     }
 }

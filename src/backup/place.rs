@@ -13,42 +13,42 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 /// The file that holds the [`BackupDestination`].
-pub const PLACE: &str = "place.json";
+pub const DESTINATION_FILE: &str = "place.json";
 /// The file that holds the public keys, with a day and a key on each line.
-pub const RECIPIENTS: &str = "recipients";
+pub const RECIPIENTS_FILE: &str = "recipients";
 
 /// The file that holds a [`SuspendedBackups`]. It replaces the [`BackupDestination`] while writing
 /// to a bucket is not allowed.
-pub const RESTING: &str = "resting.json";
+pub const SUSPENDED_FILE: &str = "resting.json";
 
 /// The settings of a store that has backups but must not make new ones. Workers still record
 /// erasures in the journal, which is uploaded as soon as that is allowed again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Resting {
+pub struct SuspendedBackups {
     /// The public key to which workers encrypt journal rows.
     pub recipient: String,
     /// See [`BackupDestination::gone_after_days`].
     pub gone_after_days: Option<u32>,
     /// Unarchived WAL is retained until this time. If `None`, it is not retained.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub hold_log: Option<Timestamp>,
+    #[serde(rename = "holdLog")] pub retain_wal_until: Option<Timestamp>,
 }
 
-impl Resting {
+impl SuspendedBackups {
     /// Returns whether unarchived WAL must still be retained.
     #[must_use]
-    pub fn holds_log(&self, now: Timestamp) -> bool {
-        self.hold_log.is_some_and(|until| now < until)
+    pub fn retains_wal(&self, now: Timestamp) -> bool {
+        self.retain_wal_until.is_some_and(|until| now < until)
     }
 
     /// Reads the file from the mounted Secret. Returns `None` if the file does not exist.
-    pub fn read(folder: &Path) -> Result<Option<Self>, String> {
-        let bytes = read_bounded(&folder.join(RESTING), 1 << 16);
-        let bytes = bytes.map_err(|e| format!("failed to read {RESTING}: {e}"))?;
-        let read = bytes.map(|bytes| serde_json::from_slice(&bytes));
-        read.transpose()
-            .map_err(|e| format!("failed to parse {RESTING}: {e}"))
+    pub fn read(dir: &Path) -> Result<Option<Self>, String> {
+        let bytes = read_bounded(&dir.join(SUSPENDED_FILE), 1 << 16);
+        let bytes = bytes.map_err(|e| format!("failed to read {SUSPENDED_FILE}: {e}"))?;
+        let parsed = bytes.map(|bytes| serde_json::from_slice(&bytes));
+        parsed.transpose()
+            .map_err(|e| format!("failed to parse {SUSPENDED_FILE}: {e}"))
     }
 
     /// Derives the settings from the Secret's current files when backups are suspended. Returns
@@ -57,19 +57,19 @@ impl Resting {
     /// If backups are already suspended, the existing WAL retention deadline can be cleared but is
     /// never extended.
     #[must_use]
-    pub fn of(files: &BTreeMap<String, Vec<u8>>, hold_log: Option<Timestamp>) -> Option<Self> {
-        if let Some(resting) = files.get(RESTING) {
-            let known: Self = serde_json::from_slice(resting).ok()?;
-            let hold_log = known.hold_log.filter(|_| hold_log.is_some());
-            return Some(Self { hold_log, ..known });
+    pub fn from_secret_files(files: &BTreeMap<String, Vec<u8>>, retain_wal_until: Option<Timestamp>) -> Option<Self> {
+        if let Some(json) = files.get(SUSPENDED_FILE) {
+            let existing: Self = serde_json::from_slice(json).ok()?;
+            let retain_wal_until = existing.retain_wal_until.filter(|_| retain_wal_until.is_some());
+            return Some(Self { retain_wal_until, ..existing });
         }
-        let place: BackupFolder = serde_json::from_slice(files.get(PLACE)?).ok()?;
-        let recipients = String::from_utf8_lossy(files.get(RECIPIENTS)?);
+        let destination: BackupDestination = serde_json::from_slice(files.get(DESTINATION_FILE)?).ok()?;
+        let recipients = String::from_utf8_lossy(files.get(RECIPIENTS_FILE)?);
         let (_, recipient) = parse_recipients(&recipients).pop_last()?;
         Some(Self {
             recipient,
-            gone_after_days: place.gone_after_days,
-            hold_log,
+            gone_after_days: destination.gone_after_days,
+            retain_wal_until,
         })
     }
 }
@@ -77,7 +77,7 @@ impl Resting {
 /// The bucket and prefix of a store's backups, with the settings for archiving.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct BackupFolder {
+pub struct BackupDestination {
     pub bucket: ObjectStore,
     /// The store's key prefix in the bucket, with a trailing slash.
     pub folder: String,
@@ -95,7 +95,7 @@ pub struct BackupFolder {
 
 /// Credentials and trust settings for the bucket.
 #[derive(Clone, PartialEq, Eq)]
-pub struct BucketAccess {
+pub struct BucketCredentials {
     /// Access key ID.
     pub key_id: String,
     /// Secret access key.
@@ -105,7 +105,7 @@ pub struct BucketAccess {
     pub ca: Option<Vec<u8>>,
 }
 
-impl std::fmt::Debug for BucketAccess {
+impl std::fmt::Debug for BucketCredentials {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("BucketAccess(..)")
     }
@@ -113,40 +113,40 @@ impl std::fmt::Debug for BucketAccess {
 
 /// The parsed contents of the mounted backup Secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mounted {
-    pub place: BackupFolder,
-    pub access: BucketAccess,
+pub struct BackupSecret {
+    pub destination: BackupDestination,
+    pub credentials: BucketCredentials,
     /// Public keys by day.
     pub recipients: BTreeMap<String, String>,
 }
 
-impl Mounted {
+impl BackupSecret {
     /// Reads the Secret's files. Returns `None` if backups are not configured, and fails if a
     /// required file is missing or invalid.
-    pub fn read(folder: &Path) -> Result<Option<Self>, String> {
+    pub fn read(dir: &Path) -> Result<Option<Self>, String> {
         let read = |name: &str| {
-            let found = read_bounded(&folder.join(name), 1 << 20);
-            found.map_err(|e| format!("failed to read {name} from the mounted backup Secret: {e}"))
+            let result = read_bounded(&dir.join(name), 1 << 20);
+            result.map_err(|e| format!("failed to read {name} from the mounted backup Secret: {e}"))
         };
-        let Some(place) = read(PLACE)? else {
+        let Some(destination) = read(DESTINATION_FILE)? else {
             return Ok(None);
         };
-        let place = serde_json::from_slice(&place)
-            .map_err(|e| format!("failed to parse {PLACE} in the mounted backup Secret: {e}"))?;
-        let text = |name: &str| {
+        let destination = serde_json::from_slice(&destination)
+            .map_err(|e| format!("failed to parse {DESTINATION_FILE} in the mounted backup Secret: {e}"))?;
+        let read_text = |name: &str| {
             let bytes = read(name)?
                 .ok_or_else(|| format!("{name} is missing from the mounted backup Secret"))?;
             String::from_utf8(bytes)
                 .map_err(|_| format!("{name} in the mounted backup Secret is not valid UTF-8"))
         };
         Ok(Some(Self {
-            place,
-            access: BucketAccess {
-                key_id: text(files::ACCESS_KEY_ID)?.trim().to_owned(),
-                secret: text(files::SECRET_ACCESS_KEY)?.trim().to_owned(),
+            destination,
+            credentials: BucketCredentials {
+                key_id: read_text(files::ACCESS_KEY_ID)?.trim().to_owned(),
+                secret: read_text(files::SECRET_ACCESS_KEY)?.trim().to_owned(),
                 ca: read(files::CA)?,
             },
-            recipients: parse_recipients(&text(RECIPIENTS).unwrap_or_default()),
+            recipients: parse_recipients(&read_text(RECIPIENTS_FILE).unwrap_or_default()),
         }))
     }
 
@@ -154,15 +154,15 @@ impl Mounted {
     /// key, or else the oldest key.
     #[must_use]
     pub fn recipient(&self, day: &str) -> Option<&str> {
-        let upto = self.recipients.range(..=day.to_owned()).next_back();
-        let any = upto.or_else(|| self.recipients.first_key_value());
-        any.map(|(_, key)| key.as_str())
+        let latest_until_day = self.recipients.range(..=day.to_owned()).next_back();
+        let entry = latest_until_day.or_else(|| self.recipients.first_key_value());
+        entry.map(|(_, key)| key.as_str())
     }
 }
 
 /// Renders the content of [`RECIPIENTS_FILE`].
 #[must_use]
-pub fn show_recipients(recipients: &BTreeMap<String, String>) -> String {
+pub fn format_recipients(recipients: &BTreeMap<String, String>) -> String {
     let lines = recipients.iter().map(|(day, key)| format!("{day} {key}\n"));
     lines.collect()
 }
@@ -179,14 +179,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_day_has_its_key_or_the_newest_before_it() {
+    fn selects_key_of_day_or_newest_earlier_key() {
         let keys = [("2026-11-21", "a"), ("2026-11-22", "b")];
         let keys: BTreeMap<_, _> = keys
             .map(|(day, key)| (day.to_owned(), key.to_owned()))
             .into();
-        assert_eq!(parse_recipients(&show_recipients(&keys)), keys);
-        let mounted = Mounted {
-            place: BackupFolder {
+        assert_eq!(parse_recipients(&format_recipients(&keys)), keys);
+        let secret = BackupSecret {
+            destination: BackupDestination {
                 bucket: ObjectStore {
                     bucket: "b".into(),
                     endpoint: None,
@@ -201,7 +201,7 @@ mod tests {
                 gone_after_days: None,
                 oldest_day: None,
             },
-            access: BucketAccess {
+            credentials: BucketCredentials {
                 key_id: String::new(),
                 secret: String::new(),
                 ca: None,
@@ -210,31 +210,31 @@ mod tests {
         };
         let files = [
             (
-                PLACE.to_owned(),
-                serde_json::to_vec(&mounted.place).unwrap(),
+                DESTINATION_FILE.to_owned(),
+                serde_json::to_vec(&secret.destination).unwrap(),
             ),
             (
-                RECIPIENTS.to_owned(),
-                show_recipients(&mounted.recipients).into(),
+                RECIPIENTS_FILE.to_owned(),
+                format_recipients(&secret.recipients).into(),
             ),
         ];
         let until: Timestamp = "2026-11-23T00:00:00Z".parse().unwrap();
-        let resting = Resting::of(&files.into(), Some(until)).unwrap();
-        assert_eq!(resting.recipient, "b");
-        assert!(resting.holds_log("2026-11-22T23:59:59Z".parse().unwrap()));
-        assert!(!resting.holds_log(until));
-        let rests = serde_json::to_vec(&resting).unwrap();
-        let rests = [(RESTING.to_owned(), rests)].into();
+        let suspended = SuspendedBackups::from_secret_files(&files.into(), Some(until)).unwrap();
+        assert_eq!(suspended.recipient, "b");
+        assert!(suspended.retains_wal("2026-11-22T23:59:59Z".parse().unwrap()));
+        assert!(!suspended.retains_wal(until));
+        let suspended_files = serde_json::to_vec(&suspended).unwrap();
+        let suspended_files = [(SUSPENDED_FILE.to_owned(), suspended_files)].into();
         let later = until.checked_add(jiff::SignedDuration::from_hours(9));
-        assert_eq!(Resting::of(&rests, later.ok()), Some(resting));
+        assert_eq!(SuspendedBackups::from_secret_files(&suspended_files, later.ok()), Some(suspended));
         assert_eq!(
-            Resting::of(&rests, None).unwrap().hold_log,
+            SuspendedBackups::from_secret_files(&suspended_files, None).unwrap().retain_wal_until,
             None,
             "backups were turned off"
         );
-        assert_eq!(Resting::of(&BTreeMap::new(), None), None);
-        assert_eq!(mounted.recipient("2026-11-21"), Some("a"));
-        assert_eq!(mounted.recipient("2026-12-24"), Some("b"));
-        assert_eq!(mounted.recipient("2026-01-01"), Some("a"));
+        assert_eq!(SuspendedBackups::from_secret_files(&BTreeMap::new(), None), None);
+        assert_eq!(secret.recipient("2026-11-21"), Some("a"));
+        assert_eq!(secret.recipient("2026-12-24"), Some("b"));
+        assert_eq!(secret.recipient("2026-01-01"), Some("a"));
     }
 }

@@ -7,110 +7,110 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 
-use crate::backups::Done;
+use crate::backups::BaseBackup;
 use crate::bucket::BucketObject;
-use crate::extent::Extent;
+use crate::extent::WalSummary;
 use crate::layout::{self, Lsn};
 
 /// An incomplete backup that has received no chunk for this long is considered abandoned.
-const GIVEN_UP_AFTER: SignedDuration = SignedDuration::from_hours(48);
+const ABANDONED_AFTER: SignedDuration = SignedDuration::from_hours(48);
 /// A generous bound on the clock skew between the instances and the object store.
-const MARGIN: SignedDuration = SignedDuration::from_hours(24);
+const CLOCK_SKEW_MARGIN: SignedDuration = SignedDuration::from_hours(24);
 /// Suffix of a timeline history object.
-const HISTORY: &str = ".history.zst.age";
+const HISTORY_SUFFIX: &str = ".history.zst.age";
 
 /// Returns the backups of a lineage that are needed to recover to any point in the last `keep_days`
 /// days, newest first.
 #[must_use]
-pub fn kept(backups: &[Done], keep_days: i64, now: Timestamp) -> Vec<&Done> {
-    let since = days_before(now, keep_days);
-    let mut all: Vec<&Done> = backups.iter().collect();
-    all.sort_by_key(|done| std::cmp::Reverse(done.end));
+pub fn retained_backups(backups: &[BaseBackup], keep_days: i64, now: Timestamp) -> Vec<&BaseBackup> {
+    let window_start = days_before(now, keep_days);
+    let mut retained: Vec<&BaseBackup> = backups.iter().collect();
+    retained.sort_by_key(|backup| std::cmp::Reverse(backup.end));
     // Recovery to the start of the window needs the last backup before it.
-    let first = all.iter().position(|done| done.finished_at <= since);
-    all.truncate(first.map_or(all.len(), |first| first + 1));
-    all
+    let first = retained.iter().position(|backup| backup.finished_at <= window_start);
+    retained.truncate(first.map_or(retained.len(), |first| first + 1));
+    retained
 }
 
 /// Summary of the chunks of one base backup that are in the bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BasePieces {
+pub struct ChunkSummary {
     pub count: u64,
     /// When the first chunk was written.
-    pub first: Timestamp,
+    pub first_written: Timestamp,
     /// When the last chunk was written.
-    pub last: Timestamp,
+    pub last_written: Timestamp,
 }
 
 /// What to delete from a lineage that is itself still needed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Cut {
+pub struct PrunePlan {
     /// IDs of the base backups to delete. The caller must invalidate a completed backup before
     /// deleting any of its chunks.
-    pub bases: BTreeSet<String>,
+    pub base_backups: BTreeSet<String>,
     /// WAL segments that lie entirely before this LSN are deleted.
-    pub log: Lsn,
+    pub wal_cutoff: Lsn,
     /// Erasure journal objects and timeline history files written before this time are deleted.
     /// Only earlier backups need them.
-    pub lists: Timestamp,
+    pub age_cutoff: Timestamp,
 }
 
-impl Cut {
+impl PrunePlan {
     /// Computes the plan from the chunks of each base backup and the list of restorable backups.
     ///
     /// `oldest` is the start time of the oldest retained backup across all lineages. A restore of
     /// that backup must replay every erasure since then.
     #[must_use]
     pub fn new(
-        pieces: &BTreeMap<String, BasePieces>,
-        finished: &[Done],
+        chunks: &BTreeMap<String, ChunkSummary>,
+        completed: &[BaseBackup],
         keep_days: i64,
         oldest: Timestamp,
         now: Timestamp,
     ) -> Self {
-        let kept = kept(finished, keep_days, now);
-        let done: BTreeSet<&str> = finished.iter().map(|done| done.id.as_str()).collect();
-        let stays: BTreeSet<&str> = kept.iter().map(|done| done.id.as_str()).collect();
-        let goes = |(id, pieces): &(&String, &BasePieces)| {
+        let retained = retained_backups(completed, keep_days, now);
+        let completed_ids: BTreeSet<&str> = completed.iter().map(|completed_ids| completed_ids.id.as_str()).collect();
+        let retained_ids: BTreeSet<&str> = retained.iter().map(|completed_ids| completed_ids.id.as_str()).collect();
+        let is_expired = |(id, chunks): &(&String, &ChunkSummary)| {
             // Use the last chunk: a large backup takes days, so its first chunks are old while it
             // is still running.
-            let given_up = now.duration_since(pieces.last) > GIVEN_UP_AFTER;
-            !stays.contains(id.as_str()) && (done.contains(id.as_str()) || given_up)
+            let abandoned = now.duration_since(chunks.last_written) > ABANDONED_AFTER;
+            !retained_ids.contains(id.as_str()) && (completed_ids.contains(id.as_str()) || abandoned)
         };
-        let bases = pieces.iter().filter(goes).map(|(id, _)| id.clone());
-        let first = kept.last();
-        let before = oldest.checked_sub(MARGIN).unwrap_or(Timestamp::MIN);
+        let expired_ids = chunks.iter().filter(is_expired).map(|(id, _)| id.clone());
+        let oldest_retained = retained.last();
+        let cutoff = oldest.checked_sub(CLOCK_SKEW_MARGIN).unwrap_or(Timestamp::MIN);
         Self {
-            bases: bases.collect(),
-            log: first.map_or(0, |first| first.start),
-            lists: first.map_or(Timestamp::MIN, |_| before),
+            base_backups: expired_ids.collect(),
+            wal_cutoff: oldest_retained.map_or(0, |oldest_retained| oldest_retained.start),
+            age_cutoff: oldest_retained.map_or(Timestamp::MIN, |_| cutoff),
         }
     }
 
     /// Returns whether the plan deletes `object`. `wal` summarizes the lineage's WAL.
     #[must_use]
-    pub fn takes(&self, object: &BucketObject, log: &Extent) -> bool {
-        if let Some((id, _)) = base(&object.name) {
-            return self.bases.contains(id);
+    pub fn should_delete(&self, object: &BucketObject, wal: &WalSummary) -> bool {
+        if let Some((id, _)) = parse_base_backup_path(&object.name) {
+            return self.base_backups.contains(id);
         }
-        if is_list(&object.name) {
-            return object.written < self.lists;
+        if is_pruned_by_age(&object.name) {
+            return object.last_modified < self.age_cutoff;
         }
-        self.log > 0 && log.is_done_with(object, self.log)
+        self.wal_cutoff > 0 && wal.is_obsolete(object, self.wal_cutoff)
     }
 }
 
 /// Splits the name of a base backup object into the backup ID and the file name.
 #[must_use]
-pub fn base(name: &str) -> Option<(&str, &str)> {
+pub fn parse_base_backup_path(name: &str) -> Option<(&str, &str)> {
     name.strip_prefix("base/")?.split_once('/')
 }
 
 /// Returns whether an object is an erasure journal object or a timeline history file, both of which
 /// are pruned by age.
 #[must_use]
-pub fn is_list(name: &str) -> bool {
-    layout::erased_number(name).is_some() || name.ends_with(HISTORY)
+pub fn is_pruned_by_age(name: &str) -> bool {
+    layout::parse_journal_number(name).is_some() || name.ends_with(HISTORY_SUFFIX)
 }
 
 /// Returns the number of days after an erasure until no backup exposes the erased data.
@@ -119,8 +119,8 @@ pub fn is_list(name: &str) -> bool {
 /// backups. Three days are added: a key is used for one day, and two more are kept for objects that
 /// are older than their backup.
 #[must_use]
-pub fn gone_after_days(keep_days: u32, longest_pause: u32) -> u32 {
-    keep_days.saturating_add(longest_pause).saturating_add(3)
+pub fn residue_days(keep_days: u32, max_interval_days: u32) -> u32 {
+    keep_days.saturating_add(max_interval_days).saturating_add(3)
 }
 
 /// Returns the days whose keys encrypt no retained object. `oldest` is the write time of the oldest
@@ -128,17 +128,17 @@ pub fn gone_after_days(keep_days: u32, longest_pause: u32) -> u32 {
 ///
 /// A day without a key of its own uses the previous key, so one additional key is kept.
 #[must_use]
-pub fn expired<'a>(days: impl Iterator<Item = &'a str>, oldest: Timestamp) -> Vec<&'a str> {
-    let first = day(oldest);
-    let mut before: Vec<&str> = days.filter(|day| **day < *first).collect();
-    before.sort_unstable();
-    before.pop();
-    before
+pub fn expired_key_days<'a>(days: impl Iterator<Item = &'a str>, oldest: Timestamp) -> Vec<&'a str> {
+    let oldest_day = format_day(oldest);
+    let mut expired: Vec<&str> = days.filter(|day| **day < *oldest_day).collect();
+    expired.sort_unstable();
+    expired.pop();
+    expired
 }
 
 /// Formats the UTC date as `YYYY-MM-DD`.
 #[must_use]
-pub fn day(at: Timestamp) -> String {
+pub fn format_day(at: Timestamp) -> String {
     at.strftime("%Y-%m-%d").to_string()
 }
 
@@ -151,121 +151,121 @@ pub fn days_before(now: Timestamp, days: i64) -> Timestamp {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backups::tests::of_day;
-    use crate::layout::{DONE, LogObject, base_folder, base_piece, erased, segment_name};
+    use crate::backups::tests::backup_on_day;
+    use crate::layout::{BACKUP_METADATA_FILE, WalObject, base_backup_dir, base_backup_chunk_path, journal_object_path, segment_name};
     use proptest::prelude::*;
 
-    const BYTES: u64 = 1 << 30;
+    const SEGMENT_BYTES: u64 = 1 << 30;
 
-    fn at(day: i64) -> Timestamp {
+    fn time_on_day(day: i64) -> Timestamp {
         Timestamp::from_second(day * 86_400 + 7200).unwrap()
     }
 
-    fn objects(days: i64) -> Vec<BucketObject> {
+    fn daily_objects(days: i64) -> Vec<BucketObject> {
         let object = |name: String, day| BucketObject {
             name,
             bytes: 1,
-            written: at(day),
+            last_modified: time_on_day(day),
         };
-        let mut all = Vec::new();
+        let mut objects = Vec::new();
         for day in 1..=days {
-            let id = of_day(day).id;
+            let id = backup_on_day(day).id;
             let number = u64::try_from(day).unwrap();
-            let file = segment_name(1, number, BYTES);
-            all.push(object(base_piece(&id, 0), day));
-            all.push(object(format!("{}{DONE}", base_folder(&id)), day));
-            let log = LogObject {
+            let file = segment_name(1, number, SEGMENT_BYTES);
+            objects.push(object(base_backup_chunk_path(&id, 0), day));
+            objects.push(object(format!("{}{BACKUP_METADATA_FILE}", base_backup_dir(&id)), day));
+            let wal = WalObject {
                 term: 1,
                 file,
-                upto: None,
+                partial_len: None,
             };
-            all.push(object(log.name(), day));
-            all.push(object(erased(1, number), day));
+            objects.push(object(wal.name(), day));
+            objects.push(object(journal_object_path(1, number), day));
         }
-        all
+        objects
     }
 
-    fn pieces(objects: &[BucketObject]) -> BTreeMap<String, BasePieces> {
-        let mut all = BTreeMap::new();
+    fn summarize_chunks(objects: &[BucketObject]) -> BTreeMap<String, ChunkSummary> {
+        let mut summaries = BTreeMap::new();
         for object in objects {
-            if let Some((id, _)) = base(&object.name) {
-                let at = object.written;
-                let new = BasePieces {
+            if let Some((id, _)) = parse_base_backup_path(&object.name) {
+                let at = object.last_modified;
+                let empty = ChunkSummary {
                     count: 0,
-                    first: at,
-                    last: at,
+                    first_written: at,
+                    last_written: at,
                 };
-                let known: &mut BasePieces = all.entry(id.to_owned()).or_insert(new);
-                known.last = known.last.max(at);
+                let summary: &mut ChunkSummary = summaries.entry(id.to_owned()).or_insert(empty);
+                summary.last_written = summary.last_written.max(at);
             }
         }
-        all
+        summaries
     }
 
-    fn gone(objects: &[BucketObject], cut: &Cut) -> Vec<String> {
-        let log = Extent::of(objects, BYTES);
-        let goes = objects.iter().filter(|object| cut.takes(object, &log));
-        goes.map(|object| object.name.clone()).collect()
+    fn deleted_names(objects: &[BucketObject], plan: &PrunePlan) -> Vec<String> {
+        let wal = WalSummary::from_objects(objects, SEGMENT_BYTES);
+        let deleted = objects.iter().filter(|object| plan.should_delete(object, &wal));
+        deleted.map(|object| object.name.clone()).collect()
     }
 
     proptest! {
         /// After pruning, every point in the retention window can still be restored, and no older
         /// backup is retained.
         #[test]
-        fn every_moment_that_is_promised_stays(days in 1i64..40, keep in 1i64..40, missing in proptest::collection::btree_set(1i64..40, 0..20)) {
-            let backups: Vec<Done> = (1..=days).filter(|d| !missing.contains(d)).map(of_day).collect();
-            let objects = objects(days);
-            let stays = kept(&backups, keep, at(days));
-            let first = stays.last().map_or(Timestamp::MIN, |done| done.begun_at);
-            let gone = gone(&objects, &Cut::new(&pieces(&objects), &backups, keep, first, at(days)));
-            prop_assert_eq!(stays.is_empty(), backups.is_empty());
-            let since = days_before(at(days), keep);
-            for done in &backups {
-                let needed = stays.contains(&done);
-                prop_assert!(needed || done.finished_at < since);
-                let name = |name: &str| format!("{}{name}", base_folder(&done.id));
-                for part in ["000000.age", DONE] {
-                    prop_assert_eq!(gone.contains(&name(part)), !needed);
+        fn pruning_preserves_retention_window(days in 1i64..40, keep in 1i64..40, missing in proptest::collection::btree_set(1i64..40, 0..20)) {
+            let backups: Vec<BaseBackup> = (1..=days).filter(|d| !missing.contains(d)).map(backup_on_day).collect();
+            let objects = daily_objects(days);
+            let retained = retained_backups(&backups, keep, time_on_day(days));
+            let first = retained.last().map_or(Timestamp::MIN, |backup| backup.begun_at);
+            let deleted = deleted_names(&objects, &PrunePlan::new(&summarize_chunks(&objects), &backups, keep, first, time_on_day(days)));
+            prop_assert_eq!(retained.is_empty(), backups.is_empty());
+            let window_start = days_before(time_on_day(days), keep);
+            for backup in &backups {
+                let needed = retained.contains(&backup);
+                prop_assert!(needed || backup.finished_at < window_start);
+                let name = |name: &str| format!("{}{name}", base_backup_dir(&backup.id));
+                for part in ["000000.age", BACKUP_METADATA_FILE] {
+                    prop_assert_eq!(deleted.contains(&name(part)), !needed);
                 }
             }
-            if let Some(oldest) = stays.last() {
+            if let Some(oldest) = retained.last() {
                 // One backup from before the window is enough.
-                prop_assert!(stays.iter().filter(|d| d.finished_at <= since).count() <= 1);
+                prop_assert!(retained.iter().filter(|d| d.finished_at <= window_start).count() <= 1);
                 for object in objects.iter().filter(|o| o.name.starts_with("wal/")) {
-                    let parsed = LogObject::parse(&object.name).unwrap();
-                    let (_, number) = layout::segment(&parsed.file, BYTES).unwrap();
-                    prop_assert_eq!(gone.contains(&object.name), number < oldest.start / BYTES);
+                    let parsed = WalObject::parse(&object.name).unwrap();
+                    let (_, number) = layout::parse_segment_name(&parsed.file, SEGMENT_BYTES).unwrap();
+                    prop_assert_eq!(deleted.contains(&object.name), number < oldest.start / SEGMENT_BYTES);
                 }
                 for object in objects.iter().filter(|o| o.name.starts_with("erased/")) {
-                    prop_assert!(!gone.contains(&object.name) || object.written < oldest.begun_at);
+                    prop_assert!(!deleted.contains(&object.name) || object.last_modified < oldest.begun_at);
                 }
             }
         }
     }
 
     #[test]
-    fn a_backup_that_takes_days_loses_nothing_meanwhile() {
-        let piece = |number, day| BucketObject {
-            name: base_piece("slow", number),
+    fn long_running_backup_is_not_pruned() {
+        let chunk = |number, day| BucketObject {
+            name: base_backup_chunk_path("slow", number),
             bytes: 1,
-            written: at(day),
+            last_modified: time_on_day(day),
         };
-        let objects = [piece(0, 1), piece(1, 4), piece(2, 5)];
-        let gone = |day| {
-            let cut = Cut::new(&pieces(&objects), &[], 1, at(1), at(day));
-            gone(&objects, &cut)
+        let objects = [chunk(0, 1), chunk(1, 4), chunk(2, 5)];
+        let deleted_on = |day| {
+            let plan = PrunePlan::new(&summarize_chunks(&objects), &[], 1, time_on_day(1), time_on_day(day));
+            deleted_names(&objects, &plan)
         };
-        assert!(gone(6).is_empty());
-        assert_eq!(gone(8).len(), 3);
+        assert!(deleted_on(6).is_empty());
+        assert_eq!(deleted_on(8).len(), 3);
     }
 
     #[test]
-    fn a_key_goes_when_nothing_is_left_of_its_day_or_of_one_that_had_none() {
+    fn key_expires_once_no_retained_object_uses_it() {
         let days = ["2026-11-05", "2026-11-07", "2026-11-08", "2026-11-12"];
-        let gone = |at: &str| expired(days.into_iter(), at.parse().unwrap());
-        assert_eq!(gone("2026-11-08T01:00:00Z"), ["2026-11-05"]);
+        let expired_at = |at: &str| expired_key_days(days.into_iter(), at.parse().unwrap());
+        assert_eq!(expired_at("2026-11-08T01:00:00Z"), ["2026-11-05"]);
         // Objects of the 10th were encrypted with the key of the 8th.
-        assert_eq!(gone("2026-11-10T01:00:00Z"), ["2026-11-05", "2026-11-07"]);
-        assert!(gone("2026-11-05T01:00:00Z").is_empty());
+        assert_eq!(expired_at("2026-11-10T01:00:00Z"), ["2026-11-05", "2026-11-07"]);
+        assert!(expired_at("2026-11-05T01:00:00Z").is_empty());
     }
 }

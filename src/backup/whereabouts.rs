@@ -11,96 +11,96 @@ use domicile_ledger::failure::{Failure, Reason};
 
 /// The result of inspecting a bucket's configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Told {
+pub struct BucketInspection {
     /// The settings that could be read.
-    pub seen: BucketSeen,
+    pub observed: BucketSeen,
     /// The operations that the access key was denied, each with the permission that it requires.
     pub denied: Vec<&'static str>,
 }
 
-const LOCATION: &str = "read the bucket's region (s3:GetBucketLocation)";
-const REPLICATION: &str = "read the replication configuration (s3:GetReplicationConfiguration)";
-const VERSIONING: &str = "read the versioning configuration (s3:GetBucketVersioning)";
-const LOCK: &str = "read the Object Lock configuration (s3:GetBucketObjectLockConfiguration)";
-const LIFECYCLE: &str = "read the lifecycle configuration (s3:GetLifecycleConfiguration)";
+const GET_LOCATION: &str = "read the bucket's region (s3:GetBucketLocation)";
+const GET_REPLICATION: &str = "read the replication configuration (s3:GetReplicationConfiguration)";
+const GET_VERSIONING: &str = "read the versioning configuration (s3:GetBucketVersioning)";
+const GET_OBJECT_LOCK: &str = "read the Object Lock configuration (s3:GetBucketObjectLockConfiguration)";
+const GET_LIFECYCLE: &str = "read the lifecycle configuration (s3:GetLifecycleConfiguration)";
 /// Storage classes whose objects must be restored hours before they can be read.
-const ARCHIVES: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
+const ARCHIVE_STORAGE_CLASSES: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
 
 /// Reads a bucket's configuration. `backup_prefix` selects the relevant lifecycle rules.
 ///
 /// Fails if the object store is unreachable, the bucket does not exist, or the credentials are
 /// rejected.
-pub async fn ask(store: &Store, folder: &str) -> Result<Told, Failure> {
-    let mut told = Told::default();
-    let region = setting(store, "location", LOCATION, &mut told.denied).await?;
-    told.seen.region = region.as_ref().and_then(location).map(str::to_owned);
-    if region.is_some() && told.seen.region.is_none() && store.amazon {
-        told.seen.region = Some("us-east-1".to_owned());
+pub async fn inspect_bucket(client: &Store, backup_prefix: &str) -> Result<BucketInspection, Failure> {
+    let mut inspection = BucketInspection::default();
+    let region = get_subresource(client, "location", GET_LOCATION, &mut inspection.denied).await?;
+    inspection.observed.region = region.as_ref().and_then(location).map(str::to_owned);
+    if region.is_some() && inspection.observed.region.is_none() && client.amazon {
+        inspection.observed.region = Some("us-east-1".to_owned());
     }
-    if let Some(rules) = setting(store, "replication", REPLICATION, &mut told.denied).await? {
-        told.seen.replicated_to = destinations(&rules);
+    if let Some(rules) = get_subresource(client, "replication", GET_REPLICATION, &mut inspection.denied).await? {
+        inspection.observed.replicated_to = replication_destinations(&rules);
     }
-    let versions = setting(store, "versioning", VERSIONING, &mut told.denied).await?;
-    told.seen.versions = versions.is_some_and(|v| !v.text_of("Status").is_empty());
-    let lock = setting(store, "object-lock", LOCK, &mut told.denied).await?;
-    told.seen.lock_days = lock.as_ref().and_then(lock_days);
-    let rules = match setting(store, "lifecycle", LIFECYCLE, &mut told.denied).await {
+    let versioning = get_subresource(client, "versioning", GET_VERSIONING, &mut inspection.denied).await?;
+    inspection.observed.versions = versioning.is_some_and(|v| !v.text_of("Status").is_empty());
+    let lock = get_subresource(client, "object-lock", GET_OBJECT_LOCK, &mut inspection.denied).await?;
+    inspection.observed.lock_days = lock.as_ref().and_then(lock_days);
+    let rules = match get_subresource(client, "lifecycle", GET_LIFECYCLE, &mut inspection.denied).await {
         // Some object stores do not support lifecycle rules, and return an unrelated response.
         Err(failure) if failure.reason == Reason::Protocol => None,
         rules => rules?,
     };
     if let Some(rules) = rules {
-        let days = |of: fn(&Element) -> Option<i32>| {
-            let rules = rules.all("Rule").filter(|rule| concerns(rule, folder));
-            rules.filter_map(of).min()
+        let min_days = |rule_days: fn(&Element) -> Option<i32>| {
+            let rules = rules.all("Rule").filter(|rule| rule_applies(rule, backup_prefix));
+            rules.filter_map(rule_days).min()
         };
-        told.seen.expires_after_days = days(expires);
-        told.seen.archived_after_days = days(archives);
+        inspection.observed.expires_after_days = min_days(expiration_days);
+        inspection.observed.archived_after_days = min_days(archive_transition_days);
     }
-    Ok(told)
+    Ok(inspection)
 }
 
 /// Reads one bucket subresource. Returns `None` if it is not set or access is denied, and records a
 /// denial in `denied`.
-async fn setting(
-    store: &Store,
-    what: &str,
-    doing: &'static str,
+async fn get_subresource(
+    client: &Store,
+    subresource: &str,
+    operation: &'static str,
     denied: &mut Vec<&'static str>,
 ) -> Result<Option<Element>, Failure> {
-    match store.ask(Question::get(&[(what, "")], doing)).await {
-        Ok(answer) => Ok(Some(answer)),
-        Err(fault) if fault.code == "AccessDenied" => {
-            denied.push(doing);
+    match client.ask(Question::get(&[(subresource, "")], operation)).await {
+        Ok(response) => Ok(Some(response)),
+        Err(error) if error.code == "AccessDenied" => {
+            denied.push(operation);
             Ok(None)
         }
         // The setting is not configured, or the object store does not support it.
-        Err(fault) if fault.failure.reason == Reason::Refused => Ok(None),
-        Err(fault) => Err(fault.failure),
+        Err(error) if error.failure.reason == Reason::Refused => Ok(None),
+        Err(error) => Err(error.failure),
     }
 }
 
-fn destinations(rules: &Element) -> Vec<String> {
+fn replication_destinations(rules: &Element) -> Vec<String> {
     let enabled = rules
         .all("Rule")
         .filter(|r| r.text_of("Status") == "Enabled");
-    let mut all: Vec<String> = enabled
+    let mut buckets: Vec<String> = enabled
         .map(|rule| {
-            let to = rule.child("Destination");
-            let arn = to.map_or("", |to| to.text_of("Bucket"));
+            let destination = rule.child("Destination");
+            let arn = destination.map_or("", |destination| destination.text_of("Bucket"));
             let bucket = arn.rsplit(':').next().unwrap_or_default();
-            let plain = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
-            if !bucket.is_empty() && bucket.len() <= 63 && bucket.chars().all(plain) {
+            let is_name_char = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
+            if !bucket.is_empty() && bucket.len() <= 63 && bucket.chars().all(is_name_char) {
                 bucket.to_owned()
             } else {
                 "a bucket without a name".to_owned()
             }
         })
         .collect();
-    all.sort_unstable();
-    all.dedup();
-    all.truncate(16);
-    all
+    buckets.sort_unstable();
+    buckets.dedup();
+    buckets.truncate(16);
+    buckets
 }
 
 fn lock_days(lock: &Element) -> Option<i32> {
@@ -112,47 +112,47 @@ fn lock_days(lock: &Element) -> Option<i32> {
 
 /// Returns whether a lifecycle rule applies to any object under `backup_prefix`. Backup objects
 /// have no tags.
-fn concerns(rule: &Element, folder: &str) -> bool {
+fn rule_applies(rule: &Element, backup_prefix: &str) -> bool {
     let filter = rule.child("Filter");
-    let both = filter.and_then(|filter| filter.child("And"));
-    let of = both.or(filter).unwrap_or(rule);
-    let prefix = of.text_of("Prefix");
-    let touches = folder.starts_with(prefix) || prefix.starts_with(folder);
-    rule.text_of("Status") == "Enabled" && of.child("Tag").is_none() && touches
+    let conjunction = filter.and_then(|filter| filter.child("And"));
+    let conditions = conjunction.or(filter).unwrap_or(rule);
+    let prefix = conditions.text_of("Prefix");
+    let overlaps = backup_prefix.starts_with(prefix) || prefix.starts_with(backup_prefix);
+    rule.text_of("Status") == "Enabled" && conditions.child("Tag").is_none() && overlaps
 }
 
-fn expires(rule: &Element) -> Option<i32> {
-    after(rule.child("Expiration")?)
+fn expiration_days(rule: &Element) -> Option<i32> {
+    action_days(rule.child("Expiration")?)
 }
 
-fn archives(rule: &Element) -> Option<i32> {
-    let moves = rule.all("Transition");
-    let moves = moves.filter(|to| ARCHIVES.contains(&to.text_of("StorageClass")));
-    moves.filter_map(after).min()
+fn archive_transition_days(rule: &Element) -> Option<i32> {
+    let transitions = rule.all("Transition");
+    let transitions = transitions.filter(|transition| ARCHIVE_STORAGE_CLASSES.contains(&transition.text_of("StorageClass")));
+    transitions.filter_map(action_days).min()
 }
 
 /// Returns the object age in days at which a lifecycle action applies. An action with a fixed date
 /// counts as immediate.
-fn after(what: &Element) -> Option<i32> {
-    let days = what.child("Days").and_then(|days| days.text.parse().ok());
-    days.or_else(|| what.child("Date").map(|_| 0))
+fn action_days(action: &Element) -> Option<i32> {
+    let days = action.child("Days").and_then(|days| days.text.parse().ok());
+    days.or_else(|| action.child("Date").map(|_| 0))
 }
 
 /// Why a bucket cannot be accepted as being in a Region.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Doubt {
+pub enum BucketLocationError {
     /// The bucket is outside the Region, or replicates to another bucket.
     Outside(String),
     /// The bucket's location or replication cannot be determined.
     Unknown(String),
 }
 
-impl Doubt {
+impl BucketLocationError {
     /// Returns the problem and its remedy.
     #[must_use]
-    pub fn words(&self) -> &str {
+    pub fn message(&self) -> &str {
         match self {
-            Self::Outside(words) | Self::Unknown(words) => words,
+            Self::Outside(message) | Self::Unknown(message) => message,
         }
     }
 }
@@ -162,19 +162,19 @@ impl Doubt {
 ///
 /// Amazon S3 (no `endpoint`) reports locations reliably. Any other endpoint can report anything, so
 /// an administrator must list it in the Region.
-pub fn vouched(
+pub fn check_endpoint_trusted(
     endpoint: Option<&str>,
     region: &str,
-    witnesses: Option<&BucketWitnesses>,
-) -> Result<(), Doubt> {
+    region_buckets: Option<&BucketWitnesses>,
+) -> Result<(), BucketLocationError> {
     let Some(at) = endpoint else {
         return Ok(());
     };
-    let same = |known: &String| known.trim_end_matches('/') == at.trim_end_matches('/');
-    if witnesses.is_some_and(|witnesses| witnesses.endpoints.iter().any(same)) {
+    let matches_endpoint = |listed: &String| listed.trim_end_matches('/') == at.trim_end_matches('/');
+    if region_buckets.is_some_and(|region_buckets| region_buckets.endpoints.iter().any(matches_endpoint)) {
         return Ok(());
     }
-    Err(Doubt::Unknown(format!(
+    Err(BucketLocationError::Unknown(format!(
         "the location of the object store at {at} is unknown; if the object store keeps all of its data in Region {region}, ask an \
          administrator to add its URL to the Region's spec.buckets.endpoints"
     )))
@@ -182,37 +182,37 @@ pub fn vouched(
 
 /// Checks a bucket's configuration against the Region in which it must be. `endpoint` is `None` for
 /// Amazon S3.
-pub fn judge(
-    told: &Told,
+pub fn check_location(
+    inspection: &BucketInspection,
     endpoint: Option<&str>,
     region: &str,
-    witnesses: Option<&BucketWitnesses>,
-) -> Result<(), Doubt> {
-    if !told.seen.replicated_to.is_empty() {
-        return Err(Doubt::Outside(format!(
+    region_buckets: Option<&BucketWitnesses>,
+) -> Result<(), BucketLocationError> {
+    if !inspection.observed.replicated_to.is_empty() {
+        return Err(BucketLocationError::Outside(format!(
             "the bucket replicates its objects to {}, whose location is unknown; disable the replication, or use a bucket that is not \
              replicated",
-            told.seen.replicated_to.join(", ")
+            inspection.observed.replicated_to.join(", ")
         )));
     }
-    if told.denied.contains(&REPLICATION) {
-        return Err(Doubt::Unknown(format!(
-            "cannot check whether the bucket is replicated; allow the access key to {REPLICATION}"
+    if inspection.denied.contains(&GET_REPLICATION) {
+        return Err(BucketLocationError::Unknown(format!(
+            "cannot check whether the bucket is replicated; allow the access key to {GET_REPLICATION}"
         )));
     }
-    vouched(endpoint, region, witnesses)?;
+    check_endpoint_trusted(endpoint, region, region_buckets)?;
     if endpoint.is_some() {
         return Ok(());
     }
-    let here = |said: &String| witnesses.is_some_and(|w| w.regions.contains(said));
-    match &told.seen.region {
-        Some(said) if here(said) => Ok(()),
-        Some(said) => Err(Doubt::Outside(format!(
-            "the bucket is in {said}, which is not listed in spec.buckets.regions of Region {region}; correct the BackupLocation, or \
-             add {said} to that list if it is part of the Region"
+    let is_in_region = |reported: &String| region_buckets.is_some_and(|w| w.regions.contains(reported));
+    match &inspection.observed.region {
+        Some(reported) if is_in_region(reported) => Ok(()),
+        Some(reported) => Err(BucketLocationError::Outside(format!(
+            "the bucket is in {reported}, which is not listed in spec.buckets.regions of Region {region}; correct the BackupLocation, or \
+             add {reported} to that list if it is part of the Region"
         ))),
-        None => Err(Doubt::Unknown(format!(
-            "cannot determine the bucket's location; allow the access key to {LOCATION}"
+        None => Err(BucketLocationError::Unknown(format!(
+            "cannot determine the bucket's location; allow the access key to {GET_LOCATION}"
         ))),
     }
 }
@@ -222,76 +222,76 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bucket_is_where_it_says_or_where_somebody_vouches_for_it() {
-        let list = |all: &[&str]| all.iter().map(|t| (*t).to_owned()).collect::<Vec<_>>();
+    fn location_comes_from_aws_or_from_listed_endpoint() {
+        let list = |items: &[&str]| items.iter().map(|t| (*t).to_owned()).collect::<Vec<_>>();
         let west = BucketWitnesses {
             regions: list(&["us-west-2"]),
             endpoints: list(&["https://objects.west.example/"]),
         };
-        let told = |region: Option<&str>, to: &[&str], denied: &[&'static str]| Told {
-            seen: BucketSeen {
+        let inspection = |region: Option<&str>, replicas: &[&str], denied: &[&'static str]| BucketInspection {
+            observed: BucketSeen {
                 region: region.map(str::to_owned),
-                replicated_to: list(to),
+                replicated_to: list(replicas),
                 ..BucketSeen::default()
             },
             denied: denied.to_vec(),
         };
-        let own = Some("https://objects.west.example");
-        let judged = |told: &Told, endpoint| judge(told, endpoint, "west", Some(&west));
-        assert_eq!(judged(&told(Some("us-west-2"), &[], &[]), None), Ok(()));
-        assert_eq!(judged(&told(None, &[], &[]), own), Ok(()));
+        let listed_endpoint = Some("https://objects.west.example");
+        let check = |inspection: &BucketInspection, endpoint| check_location(inspection, endpoint, "west", Some(&west));
+        assert_eq!(check(&inspection(Some("us-west-2"), &[], &[]), None), Ok(()));
+        assert_eq!(check(&inspection(None, &[], &[]), listed_endpoint), Ok(()));
         // Many object stores report us-east-1 regardless of their location.
-        assert_eq!(judged(&told(Some("us-east-1"), &[], &[]), own), Ok(()));
+        assert_eq!(check(&inspection(Some("us-east-1"), &[], &[]), listed_endpoint), Ok(()));
         for outside in [
-            judged(&told(Some("us-east-1"), &[], &[]), None),
-            judged(&told(Some("us-west-2"), &["copy"], &[]), None),
-            judged(&told(None, &["copy"], &[]), own),
-            judge(&told(Some("us-west-2"), &[], &[]), None, "west", None),
+            check(&inspection(Some("us-east-1"), &[], &[]), None),
+            check(&inspection(Some("us-west-2"), &["copy"], &[]), None),
+            check(&inspection(None, &["copy"], &[]), listed_endpoint),
+            check_location(&inspection(Some("us-west-2"), &[], &[]), None, "west", None),
         ] {
-            assert!(matches!(outside, Err(Doubt::Outside(_))), "{outside:?}");
+            assert!(matches!(outside, Err(BucketLocationError::Outside(_))), "{outside:?}");
         }
         for unknown in [
-            judged(&told(None, &[], &[LOCATION]), None),
+            check(&inspection(None, &[], &[GET_LOCATION]), None),
             // An unlisted endpoint can report any region.
-            judged(
-                &told(Some("us-west-2"), &[], &[]),
+            check(
+                &inspection(Some("us-west-2"), &[], &[]),
                 Some("https://another.example"),
             ),
-            judged(&told(Some("us-west-2"), &[], &[REPLICATION]), None),
+            check(&inspection(Some("us-west-2"), &[], &[GET_REPLICATION]), None),
         ] {
-            assert!(matches!(unknown, Err(Doubt::Unknown(_))), "{unknown:?}");
+            assert!(matches!(unknown, Err(BucketLocationError::Unknown(_))), "{unknown:?}");
         }
     }
 
     #[test]
-    fn rules_by_which_backups_would_go_are_seen() {
-        let rule = |filter: &str, does: &str| {
-            let xml = format!("<Rule>{filter}<Status>Enabled</Status>{does}</Rule>");
+    fn detects_lifecycle_rules_that_affect_backups() {
+        let rule = |filter: &str, action: &str| {
+            let xml = format!("<Rule>{filter}<Status>Enabled</Status>{action}</Rule>");
             Element::parse(xml.as_bytes()).unwrap()
         };
-        let seen = |filter: &str, does: &str| {
-            let rule = rule(filter, does);
-            let touches = concerns(&rule, "prod/");
-            touches.then(|| (expires(&rule), archives(&rule)))
+        let evaluate = |filter: &str, action: &str| {
+            let rule = rule(filter, action);
+            let applies = rule_applies(&rule, "prod/");
+            applies.then(|| (expiration_days(&rule), archive_transition_days(&rule)))
         };
-        let deletes = "<Expiration><Days>90</Days></Expiration>";
-        for all in ["", "<Prefix/>", "<Filter><Prefix>pro</Prefix></Filter>"] {
-            assert_eq!(seen(all, deletes), Some((Some(90), None)), "{all}");
+        let expiration = "<Expiration><Days>90</Days></Expiration>";
+        for matching in ["", "<Prefix/>", "<Filter><Prefix>pro</Prefix></Filter>"] {
+            assert_eq!(evaluate(matching, expiration), Some((Some(90), None)), "{matching}");
         }
         for other in [
             "<Prefix>test/</Prefix>",
             "<Filter><Tag><Key>a</Key><Value>b</Value></Tag></Filter>",
             "<Filter><And><Prefix/><Tag><Key>a</Key></Tag></And></Filter>",
         ] {
-            assert_eq!(seen(other, deletes), None, "{other}");
+            assert_eq!(evaluate(other, expiration), None, "{other}");
         }
-        let moves = |to: &str| {
-            format!("<Transition><Days>1</Days><StorageClass>{to}</StorageClass></Transition>")
+        let transition = |storage_class: &str| {
+            format!("<Transition><Days>1</Days><StorageClass>{storage_class}</StorageClass></Transition>")
         };
-        assert_eq!(seen("", &moves("GLACIER")), Some((None, Some(1))));
-        assert_eq!(seen("", &moves("STANDARD_IA")), Some((None, None)));
-        let versions =
+        assert_eq!(evaluate("", &transition("GLACIER")), Some((None, Some(1))));
+        assert_eq!(evaluate("", &transition("STANDARD_IA")), Some((None, None)));
+        let marker_expiration =
             "<Expiration><ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration>";
-        assert_eq!(seen("", versions), Some((None, None)));
+        assert_eq!(evaluate("", marker_expiration), Some((None, None)));
     }
 }

@@ -1,7 +1,7 @@
 //! Tests the gap that a crash between parallel uploads leaves in the WAL archive.
 
-use domicile::backup::backups::Moment;
-use domicile::backup::layout::{key_end, segment};
+use domicile::backup::backups::RecoveryTarget;
+use domicile::backup::layout::{key_suffix, parse_segment_name};
 use domicile::operator::backup::store::catalogue::BackupCatalog;
 use domicile::operator::backup::store::contents::{AvailableKeys, BackupInventory, InventoryParams};
 use jiff::Timestamp;
@@ -14,7 +14,7 @@ use crate::restore::{Backups, time};
 /// Returns the operator's view of the bucket, from which it writes the store's status.
 async fn operator_view(backups: &Backups) -> BackupInventory {
     let keys = AvailableKeys {
-        suffixes: [key_end(&backups.key.public).to_owned()].into(),
+        suffixes: [key_suffix(&backups.key.public).to_owned()].into(),
         ..AvailableKeys::default()
     };
     let of = InventoryParams {
@@ -67,7 +67,7 @@ async fn a_hole_left_by_a_crash_is_not_restorable_and_is_closed_after_the_restar
     std::fs::rename(&path, &aside).unwrap();
     nix::unistd::mkfifo(&path, Mode::S_IRWXU).unwrap();
     backups.minio.run().await;
-    let start = segment(&stuck, SEGMENT).unwrap().1 * SEGMENT;
+    let start = parse_segment_name(&stuck, SEGMENT).unwrap().1 * SEGMENT;
     let hole = Some((start, start + SEGMENT));
     until("only that segment is missing", async || {
         gap(&line).await == hole
@@ -80,7 +80,7 @@ async fn a_hole_left_by_a_crash_is_not_restorable_and_is_closed_after_the_restar
     node.kill().await;
     std::fs::rename(&aside, &path).unwrap();
 
-    let Moment::Time(committed) = inside_hole else {
+    let RecoveryTarget::Time(committed) = inside_hole else {
         panic!("not a time")
     };
     let view = operator_view(&backups).await;
@@ -103,7 +103,7 @@ async fn a_hole_left_by_a_crash_is_not_restorable_and_is_closed_after_the_restar
     .await;
     until_archived(&node, &line).await;
     assert!(!operator_view(&backups).await.has_wal_gap);
-    let (_bed, restored, _) = backups.store(Moment::Latest, &[]).await;
+    let (_bed, restored, _) = backups.store(RecoveryTarget::Latest, &[]).await;
     let ids = restored.app_sql("SELECT array_agg(id ORDER BY id) FROM customer");
     assert_eq!(ids.await.as_deref(), Ok("{1,2,3,4}"));
 }

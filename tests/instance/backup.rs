@@ -5,10 +5,10 @@ use std::path::Path;
 
 use domicile::api::privacy_data_store::InstanceRole;
 use domicile::api::store_backup::{BackupStatus, WantedBackup};
-use domicile::backup::bucket::Bucket;
-use domicile::backup::erased::{Erased, Row, Rows};
-use domicile::backup::layout::{self, LogObject, parse_lsn, segment};
-use domicile::backup::log::Log;
+use domicile::backup::bucket::BackupBucket;
+use domicile::backup::erased::{Erased, JournalRow, JournalBatch};
+use domicile::backup::layout::{self, WalObject, parse_lsn, parse_segment_name};
+use domicile::backup::log::WalIndex;
 use domicile::shared::sealing::KeyPair;
 use tokio::process::Command;
 use uuid::Uuid;
@@ -40,24 +40,24 @@ pub fn mount(minio: &Minio, bed: &Bed, instances: u32) -> KeyPair {
 }
 
 /// Waits for the backup lineage to appear in the bucket, and asserts that there is only one.
-pub async fn line(minio: &Minio) -> Bucket {
+pub async fn line(minio: &Minio) -> BackupBucket {
     let mut folders = Vec::new();
     until("the bucket has a lineage", async || {
-        folders = minio.bucket(FOLDER).folders("").await.unwrap_or_default();
+        folders = minio.bucket(FOLDER).list_dirs("").await.unwrap_or_default();
         !folders.is_empty()
     })
     .await;
     assert_eq!(folders.len(), 1, "{folders:?}");
-    minio.bucket(FOLDER).within(&folders[0])
+    minio.bucket(FOLDER).with_subdir(&folders[0])
 }
 
-pub async fn log(line: &Bucket) -> Log {
+pub async fn log(line: &BackupBucket) -> WalIndex {
     let objects = line.list("wal/", "").await.unwrap_or_default();
-    Log::new(&objects, SEGMENT)
+    WalIndex::new(&objects, SEGMENT)
 }
 
 /// Waits until the archive has all WAL written so far. Segments are uploaded in parallel, so the last one may arrive before others.
-pub async fn until_archived(node: &Node, line: &Bucket) {
+pub async fn until_archived(node: &Node, line: &BackupBucket) {
     let end = node.sql("SELECT pg_current_wal_flush_lsn()").await.unwrap();
     let end = parse_lsn(&end).unwrap();
     until("the WAL is archived", async || {
@@ -68,12 +68,12 @@ pub async fn until_archived(node: &Node, line: &Bucket) {
 }
 
 /// Returns the LSN range of the first gap in the WAL archive.
-pub async fn gap(line: &Bucket) -> Option<(u64, u64)> {
+pub async fn gap(line: &BackupBucket) -> Option<(u64, u64)> {
     let objects = line.list("wal/", "").await.unwrap();
     // Timeline history files have the same prefix.
-    let files = objects.iter().filter_map(|o| LogObject::parse(&o.name));
-    let (_, first) = files.filter_map(|o| segment(&o.file, SEGMENT)).min()?;
-    Log::new(&objects, SEGMENT).gap(first * SEGMENT)
+    let files = objects.iter().filter_map(|o| WalObject::parse(&o.name));
+    let (_, first) = files.filter_map(|o| parse_segment_name(&o.file, SEGMENT)).min()?;
+    WalIndex::new(&objects, SEGMENT).first_gap(first * SEGMENT)
 }
 
 pub fn ask_for_backup(bed: &Bed, id: &str, instance: &str) {
@@ -89,7 +89,7 @@ pub fn ask_for_backup(bed: &Bed, id: &str, instance: &str) {
 }
 
 /// Downloads all objects of the lineage, as any S3 client would.
-async fn download(line: &Bucket, into: &Path) {
+async fn download(line: &BackupBucket, into: &Path) {
     for object in line.list("", "").await.unwrap() {
         let bytes = line.get(&object.name, 64 << 20).await.unwrap().unwrap();
         let path = into.join(&object.name);
@@ -129,7 +129,7 @@ async fn a_store_comes_back_by_hand_with_commits_of_two_primaries() {
         .app_sql("INSERT INTO note VALUES ('after')")
         .await
         .unwrap();
-    let before = log(&line).await.timeline();
+    let before = log(&line).await.latest_timeline();
     first.stop().await;
     // The standby needs the old primary's vote for a majority.
     let _first = bed.start(1);
@@ -147,7 +147,7 @@ async fn a_store_comes_back_by_hand_with_commits_of_two_primaries() {
         .await
         .unwrap();
     until_archived(&second, &line).await;
-    assert!(log(&line).await.timeline() > before);
+    assert!(log(&line).await.latest_timeline() > before);
 
     let (copy, keys, target) = (
         bed.dir.path().join("copy"),
@@ -159,12 +159,12 @@ async fn a_store_comes_back_by_hand_with_commits_of_two_primaries() {
         people: vec![somebody],
         rules: Vec::new(),
     };
-    let row = Row {
+    let row = JournalRow {
         id: Uuid::from_u128(7),
         sealed: erased.seal(&key.public).unwrap(),
     };
-    let rows = serde_json::to_vec(&Rows { rows: vec![row] }).unwrap();
-    line.put(&layout::erased(1, 1), rows).await.unwrap();
+    let rows = serde_json::to_vec(&JournalBatch { rows: vec![row] }).unwrap();
+    line.put(&layout::journal_object_path(1, 1), rows).await.unwrap();
     download(&line, &copy).await;
     std::fs::write(&keys, key.private()).unwrap();
     // The restore script is stored in the bucket, next to the backups.
@@ -258,18 +258,18 @@ async fn what_describes_a_history_is_written_anew_with_each_days_key() {
     bed.until_ready(1).await;
     let line = line(&minio).await;
     let written = async || {
-        let found = line.list(layout::LINE, "").await.unwrap_or_default();
-        found.first().map(|object| object.written)
+        let found = line.list(layout::LINEAGE_FILE, "").await.unwrap_or_default();
+        found.first().map(|object| object.last_modified)
     };
     until("the lineage metadata exists", async || written().await.is_some()).await;
-    let (before, content) = (written().await, line.get(layout::LINE, 1 << 20).await);
+    let (before, content) = (written().await, line.get(layout::LINEAGE_FILE, 1 << 20).await);
     let recipients = format!("2026-01-01 {0}\n2026-01-02 {0}\n", key.public);
     minio.mount(FOLDER, &recipients, &bed.path(1, "backup"));
     until("the lineage metadata is rewritten", async || {
         written().await > before
     })
     .await;
-    assert_eq!(line.get(layout::LINE, 1 << 20).await, content);
+    assert_eq!(line.get(layout::LINEAGE_FILE, 1 << 20).await, content);
 }
 
 #[tokio::test]

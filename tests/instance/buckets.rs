@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex};
 use axum::body::to_bytes;
 use axum::http::{Request, Response, StatusCode};
 use domicile::api::{BackupLocation, PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow};
-use domicile::backup::backups::Done;
+use domicile::backup::backups::BaseBackup;
 use domicile::backup::layout::{
-    DONE, LINE, Line, LogObject, base_folder, base_piece, key_end, segment_name,
+    BACKUP_METADATA_FILE, LINEAGE_FILE, LineageMetadata, WalObject, base_backup_dir, base_backup_chunk_path, key_suffix, segment_name,
 };
 use domicile::buckets::Question;
 use domicile::operator::backup::location::{self, LocationController};
@@ -273,7 +273,7 @@ impl World {
         let told = String::from_utf8(told["recipients"].clone()).unwrap();
         let today = Timestamp::now().strftime("%F").to_string();
         let today = told.lines().find(|line| line.starts_with(&today)).unwrap();
-        key_end(today).to_owned()
+        key_suffix(today).to_owned()
     }
 
     /// Decrypts the escrowed keys under `prefix` with the recovery key, and returns them by name.
@@ -300,29 +300,29 @@ impl World {
     /// Uploads what the instances would: the lineage metadata, WAL, and the base backup `id`.
     async fn write(&self, id: &str) {
         let line = self.minio.bucket("p/n/s/u-1_00000001/");
-        let content = Line {
+        let content = LineageMetadata {
             system_identifier: "7".into(),
             segment_bytes: SEGMENT,
             postgres: 17,
             database: "app".into(),
-            ..Line::default()
+            ..LineageMetadata::default()
         };
-        line.put(LINE, serde_json::to_vec(&content).unwrap())
+        line.put(LINEAGE_FILE, serde_json::to_vec(&content).unwrap())
             .await
             .unwrap();
         let file = segment_name(1, 1, SEGMENT);
         for upto in [Some(100), None] {
-            let name = LogObject {
+            let name = WalObject {
                 term: 1,
                 file: file.clone(),
-                upto,
+                partial_len: upto,
             }
             .name();
             line.put(&name, "log").await.unwrap();
         }
-        line.put(&base_piece(id, 0), "piece").await.unwrap();
+        line.put(&base_backup_chunk_path(id, 0), "piece").await.unwrap();
         let now = Timestamp::now();
-        let done = Done {
+        let done = BaseBackup {
             id: id.to_owned(),
             begun_at: now,
             finished_at: now,
@@ -334,7 +334,7 @@ impl World {
             behind_seconds: Some(4),
             key: Some(self.key_told()),
         };
-        let name = format!("{}{DONE}", base_folder(id));
+        let name = format!("{}{BACKUP_METADATA_FILE}", base_backup_dir(id));
         line.put(&name, serde_json::to_vec(&done).unwrap())
             .await
             .unwrap();
@@ -607,7 +607,7 @@ async fn rules_of_the_bucket_that_delete_backups_too_early_are_told() {
             ..Question::get(&query, "set rules")
         };
         // Ignore the result: the response body is empty, which the client does not expect.
-        drop(bucket.store().ask(set).await);
+        drop(bucket.client().ask(set).await);
         world.look(&LocationController::new(world.ctx.clone())).await;
         assert_eq!(world.server.get(LOCATION)["status"]["seen"]["expiresAfterDays"], 7);
         let told = world.pass(&world.backups()).await;

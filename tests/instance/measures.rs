@@ -180,7 +180,7 @@ async fn base_ratio(runs: usize) -> [Figure; 3] {
     ]
 }
 
-pub async fn base(bed: &Bed, line: &domicile::backup::bucket::Bucket, id: &str) -> Duration {
+pub async fn base(bed: &Bed, line: &domicile::backup::bucket::BackupBucket, id: &str) -> Duration {
     let begun = Instant::now();
     ask_for_backup(bed, id, "s-1");
     let done = format!("base/{id}/done.json");

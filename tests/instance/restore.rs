@@ -6,12 +6,12 @@ mod released;
 use std::collections::BTreeMap;
 
 use domicile::api::store_backup::RestoreRecord;
-use domicile::backup::backups::{Done, Moment};
-use domicile::backup::bucket::Bucket;
-use domicile::backup::erased::{Rows, UNWRITTEN, WRITTEN};
-use domicile::backup::layout::{DONE, LINE, Line, erased_number, line_term, parse_lsn};
-use domicile::backup::order::{ORDER, Order};
-use domicile::backup::place::{RESTING, Resting};
+use domicile::backup::backups::{BaseBackup, RecoveryTarget};
+use domicile::backup::bucket::BackupBucket;
+use domicile::backup::erased::{JournalBatch, UNARCHIVED_ROWS_FILE, WATERMARK_FILE};
+use domicile::backup::layout::{BACKUP_METADATA_FILE, LINEAGE_FILE, LineageMetadata, parse_journal_number, parse_lineage_term, parse_lsn};
+use domicile::backup::order::{RESTORE_REQUEST_FILE, RestoreRequest};
+use domicile::backup::place::{SUSPENDED_FILE, SuspendedBackups};
 use domicile::erasure::{Connector as _, Limits, PostgreSql, Presence, Socket, Subject};
 use domicile::ledger::model::Identifiers;
 use domicile::operator::backup::store::beside;
@@ -37,7 +37,7 @@ pub struct Backups {
     /// Number of stores that have been restored in sequence, each from the previous one.
     stores: u32,
     /// Erasure journal rows that are not in the bucket and are passed to the restore separately.
-    unwritten: Option<Rows>,
+    unwritten: Option<JournalBatch>,
 }
 
 impl Backups {
@@ -65,16 +65,16 @@ impl Backups {
     }
 
     /// Waits for the latest store's backup lineage to appear in the bucket.
-    async fn line(&self) -> Bucket {
+    async fn line(&self) -> BackupBucket {
         let (mut ours, uid) = (None, self.uid());
         until("the bucket has the store's lineage", async || {
-            let folders = self.minio.bucket(FOLDER).folders("").await;
+            let folders = self.minio.bucket(FOLDER).list_dirs("").await;
             let mut folders = folders.unwrap_or_default().into_iter();
-            ours = folders.find(|folder| line_term(folder, Some(&uid)).is_some());
+            ours = folders.find(|folder| parse_lineage_term(folder, Some(&uid)).is_some());
             ours.is_some()
         })
         .await;
-        self.minio.bucket(FOLDER).within(&ours.unwrap())
+        self.minio.bucket(FOLDER).with_subdir(&ours.unwrap())
     }
 
     /// Writes the instance's backup Secret.
@@ -92,7 +92,7 @@ impl Backups {
     }
 
     /// Requests a base backup from `instance`, waits for it to finish, and returns the lineage.
-    pub async fn make(&self, bed: &Bed, instance: &str) -> Bucket {
+    pub async fn make(&self, bed: &Bed, instance: &str) -> BackupBucket {
         let line = self.line().await;
         ask_for_backup(bed, BACKUP, instance);
         until("the base backup is finished", async || {
@@ -105,16 +105,16 @@ impl Backups {
 
     /// Simulates a store of the same name in another cluster that writes to the same prefix by
     /// mistake and has a newer base backup.
-    async fn mix_up(&self, line: &Bucket) {
-        let other = self.minio.bucket(FOLDER).within("another_00000001/");
+    async fn mix_up(&self, line: &BackupBucket) {
+        let other = self.minio.bucket(FOLDER).with_subdir("another_00000001/");
         for object in line.list("", "").await.unwrap() {
             let mut bytes = line.get(&object.name, 64 << 20).await.unwrap().unwrap();
-            if object.name == LINE {
-                let mut own: Line = serde_json::from_slice(&bytes).unwrap();
+            if object.name == LINEAGE_FILE {
+                let mut own: LineageMetadata = serde_json::from_slice(&bytes).unwrap();
                 own.system_identifier.push('0');
                 bytes = serde_json::to_vec(&own).unwrap();
-            } else if object.name.ends_with(DONE) {
-                let mut done: Done = serde_json::from_slice(&bytes).unwrap();
+            } else if object.name.ends_with(BACKUP_METADATA_FILE) {
+                let mut done: BaseBackup = serde_json::from_slice(&bytes).unwrap();
                 done.key = Some("its-own".into());
                 done.finished_at += jiff::SignedDuration::from_micros(1);
                 bytes = serde_json::to_vec(&done).unwrap();
@@ -124,10 +124,10 @@ impl Backups {
     }
 
     /// Returns the request of a new store that restores this store's backup.
-    fn order(moment: Moment) -> Order {
-        Order {
+    fn order(moment: RecoveryTarget) -> RestoreRequest {
+        RestoreRequest {
             store: "n/s".into(),
-            moment,
+            recovery_target: moment,
             into: Some("n/new".into()),
             database: "app".into(),
             owner: Some("app".into()),
@@ -143,10 +143,10 @@ impl Backups {
     pub async fn restore(
         &self,
         into: &Bed,
-        moment: Moment,
+        moment: RecoveryTarget,
         absent: &[&str],
     ) -> Result<RestoreRecord, String> {
-        let order = Order {
+        let order = RestoreRequest {
             absent_tables: absent.iter().map(|t| (*t).to_owned()).collect(),
             ..Self::order(moment)
         };
@@ -154,22 +154,22 @@ impl Backups {
     }
 
     /// Like [`Self::restore`], but with an arbitrary request.
-    async fn carry_out(&self, into: &Bed, order: &Order) -> Result<RestoreRecord, String> {
+    async fn carry_out(&self, into: &Bed, order: &RestoreRequest) -> Result<RestoreRecord, String> {
         self.restore_with_key(into, order, self.key.private()).await
     }
 
     async fn restore_with_key(
         &self,
         into: &Bed,
-        order: &Order,
+        order: &RestoreRequest,
         key: &str,
     ) -> Result<RestoreRecord, String> {
         let (restore, keys) = (into.path(1, "restore"), into.path(1, "keys"));
         self.minio.mount(FOLDER, "", &restore);
         if let Some(rows) = &self.unwritten {
-            std::fs::write(restore.join(UNWRITTEN), serde_json::to_vec(rows).unwrap()).unwrap();
+            std::fs::write(restore.join(UNARCHIVED_ROWS_FILE), serde_json::to_vec(rows).unwrap()).unwrap();
         }
-        std::fs::write(restore.join(ORDER), serde_json::to_vec(order).unwrap()).unwrap();
+        std::fs::write(restore.join(RESTORE_REQUEST_FILE), serde_json::to_vec(order).unwrap()).unwrap();
         std::fs::create_dir_all(&keys).unwrap();
         std::fs::write(keys.join("2026-01-01"), key).unwrap();
         let report = into.path(1, "report");
@@ -195,7 +195,7 @@ impl Backups {
     }
 
     /// Restores into a new store, starts it, and waits until it is ready.
-    pub async fn store(&self, moment: Moment, absent: &[&str]) -> (Bed, Node, RestoreRecord) {
+    pub async fn store(&self, moment: RecoveryTarget, absent: &[&str]) -> (Bed, Node, RestoreRecord) {
         let bed = Bed::new(1, "Preferred");
         let record = self.restore(&bed, moment, absent).await.unwrap();
         if self.stores > 0 {
@@ -208,8 +208,8 @@ impl Backups {
 }
 
 /// Returns the server's current time as a recovery target.
-pub async fn time(node: &Node) -> Moment {
-    Moment::Time(node.sql(NOW).await.unwrap().parse().unwrap())
+pub async fn time(node: &Node) -> RecoveryTarget {
+    RecoveryTarget::Time(node.sql(NOW).await.unwrap().parse().unwrap())
 }
 
 #[tokio::test]
@@ -236,7 +236,7 @@ async fn any_moment_comes_back_also_from_before_a_failover() {
         .sql("SELECT pg_current_wal_insert_lsn()")
         .await
         .unwrap();
-    let by_place = Moment::Position(parse_lsn(&by_place).unwrap());
+    let by_place = RecoveryTarget::Position(parse_lsn(&by_place).unwrap());
     add(&first, "three").await;
     first.stop().await;
     let _first = bed.start(1);
@@ -248,11 +248,11 @@ async fn any_moment_comes_back_also_from_before_a_failover() {
     add(&second, "four").await;
     until_archived(&second, &line).await;
     backups.mix_up(&line).await;
-    let late = Moment::Time("2100-01-01T00:00:00Z".parse().unwrap());
+    let late = RecoveryTarget::Time("2100-01-01T00:00:00Z".parse().unwrap());
     for (moment, expected) in [
         (by_time, "one,two"),
         (by_place, "one,two"),
-        (Moment::Latest, "one,two,three,four"),
+        (RecoveryTarget::Latest, "one,two,three,four"),
         (late, "one,two,three,four"),
     ] {
         let (_bed, node, record) = backups.store(moment, &[]).await;
@@ -265,7 +265,7 @@ async fn any_moment_comes_back_also_from_before_a_failover() {
             (BACKUP, 0, 0)
         );
     }
-    let early = Moment::Time("2020-01-01T00:00:00Z".parse().unwrap());
+    let early = RecoveryTarget::Time("2020-01-01T00:00:00Z".parse().unwrap());
     let why = backups.restore(&Bed::new(1, "Preferred"), early, &[]).await;
     assert!(
         why.unwrap_err()
@@ -387,7 +387,7 @@ async fn nobody_who_was_erased_comes_back_and_requests_stay_as_they_were_last() 
             .await;
         let number = format!(
             "erasure journal object {} is missing",
-            erased_number(name).unwrap()
+            parse_journal_number(name).unwrap()
         );
         assert!(why.unwrap_err().contains(&number));
     }
@@ -418,14 +418,14 @@ async fn who_was_erased_while_backups_were_off_is_asked_of_the_store() {
     until_archived(&node, &line).await;
     // Rewrite the backup Secret as the operator does when backups are suspended.
     let folder = bed.path(1, "backup");
-    let resting = Resting {
+    let resting = SuspendedBackups {
         recipient: backups.key.public.clone(),
         gone_after_days: Some(7),
-        hold_log: None,
+        retain_wal_until: None,
     };
     std::fs::remove_dir_all(&folder).unwrap();
     std::fs::create_dir_all(&folder).unwrap();
-    std::fs::write(folder.join(RESTING), serde_json::to_vec(&resting).unwrap()).unwrap();
+    std::fs::write(folder.join(SUSPENDED_FILE), serde_json::to_vec(&resting).unwrap()).unwrap();
     until("backups are suspended", async || {
         let rest = "SELECT current_setting('domicile.backups_rest', true)";
         node.app_sql(rest).await.is_ok_and(|rest| !rest.is_empty())
@@ -519,7 +519,7 @@ async fn erasures_are_replayed_in_the_tenants_of_the_backup() {
 }
 
 /// Runs a restore that must fail, and returns its error message.
-async fn refused(backups: &Backups, order: &Order) -> String {
+async fn refused(backups: &Backups, order: &RestoreRequest) -> String {
     let bed = Bed::new(1, "Preferred");
     let refused = backups.carry_out(&bed, order).await;
     refused.unwrap_err()
@@ -604,23 +604,23 @@ async fn the_latest_commit_behind_a_hole_in_the_log_is_no_earlier_one() {
     assert!(!hole.is_empty());
     line.delete(&hole).await.unwrap();
 
-    let why = refused(&backups, &Backups::order(Moment::Latest)).await;
+    let why = refused(&backups, &Backups::order(RecoveryTarget::Latest)).await;
     assert!(why.contains("the WAL archive has a gap from"), "{why}");
     // The recovery target that the error suggests can be restored.
     let (_, offered) = why.split_once("lsn: ").unwrap();
     let (offered, _) = offered.split_once('}').unwrap();
-    let offered = Moment::Position(parse_lsn(offered).unwrap());
+    let offered = RecoveryTarget::Position(parse_lsn(offered).unwrap());
     let (_first, node, record) = backups.store(offered, &[]).await;
     let all = "SELECT string_agg(id, ',') FROM customer";
     assert_eq!(node.app_sql(all).await.as_deref(), Ok("one"));
     let last = record.last_commit.unwrap().0;
-    let behind = Moment::Time(last + jiff::SignedDuration::from_micros(1));
+    let behind = RecoveryTarget::Time(last + jiff::SignedDuration::from_micros(1));
     let why = refused(&backups, &Backups::order(behind)).await;
     assert!(
         why.contains(&format!("spec.restore.to.time: {last}")),
         "{why}"
     );
-    let (_second, node, _) = backups.store(Moment::Time(last), &[]).await;
+    let (_second, node, _) = backups.store(RecoveryTarget::Time(last), &[]).await;
     assert_eq!(node.app_sql(all).await.as_deref(), Ok("one"));
 }
 
@@ -650,26 +650,26 @@ async fn a_restore_that_would_not_bring_what_is_asked_for_stops() {
     until_archived(&node, &line).await;
 
     // A database with a different owner would be useless to the application.
-    let order = Order {
+    let order = RestoreRequest {
         into: Some("n/s".into()),
         ..Backups::order(moment)
     };
-    let of_web = Order {
+    let of_web = RestoreRequest {
         owner: Some("web".into()),
         ..order.clone()
     };
     let why = refused(&backups, &of_web).await;
     assert!(why.contains("{name: app, owner: app}"), "{why}");
     // Rewrite the lineage metadata in the format of the previous release.
-    let known = line.get(LINE, 1 << 20).await.unwrap().unwrap();
+    let known = line.get(LINEAGE_FILE, 1 << 20).await.unwrap().unwrap();
     let mut known: serde_json::Value = serde_json::from_slice(&known).unwrap();
     let all = known.as_object_mut().unwrap();
     all.retain(|key, _| {
         ["systemIdentifier", "segmentBytes", "postgres", "database"].contains(&key.as_str())
     });
     assert_eq!(all.len(), 4);
-    line.put(LINE, known.to_string()).await.unwrap();
-    line.delete(&[WRITTEN.to_owned()]).await.unwrap();
+    line.put(LINEAGE_FILE, known.to_string()).await.unwrap();
+    line.delete(&[WATERMARK_FILE.to_owned()]).await.unwrap();
     let why = refused(&backups, &of_web).await;
     assert!(why.contains("is owned by app"), "{why}");
 
@@ -679,7 +679,7 @@ async fn a_restore_that_would_not_bring_what_is_asked_for_stops() {
     // volume.
     assert_eq!(backups.carry_out(&again, &order).await, Ok(record));
     let why = backups
-        .carry_out(&again, &Backups::order(Moment::Latest))
+        .carry_out(&again, &Backups::order(RecoveryTarget::Latest))
         .await;
     assert!(why.unwrap_err().contains("remove spec.restore"));
 
@@ -697,8 +697,8 @@ async fn a_restore_that_would_not_bring_what_is_asked_for_stops() {
     // The volumes are lost, and the same manifest is applied again.
     let why = refused(&backups, &order).await;
     assert!(why.contains("omit spec.restore.to"), "{why}");
-    let latest = Order {
-        moment: Moment::Latest,
+    let latest = RestoreRequest {
+        recovery_target: RecoveryTarget::Latest,
         ..order
     };
     let last = Bed::new(1, "Preferred");

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use domicile::backup::backups::Moment;
+use domicile::backup::backups::RecoveryTarget;
 use domicile::backup::layout::parse_lsn;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -19,7 +19,7 @@ type People = BTreeSet<String>;
 
 /// A recovery target and the data subjects that existed at that point.
 struct Mark {
-    moment: Moment,
+    moment: RecoveryTarget,
     people: People,
 }
 
@@ -43,7 +43,7 @@ impl Life {
     async fn mark(&mut self, node: &Node, by_place: bool) {
         let moment = if by_place {
             let place = node.sql("SELECT pg_current_wal_insert_lsn()").await;
-            Moment::Position(parse_lsn(&place.unwrap()).unwrap())
+            RecoveryTarget::Position(parse_lsn(&place.unwrap()).unwrap())
         } else {
             time(node).await
         };
@@ -131,7 +131,7 @@ async fn restores(rounds: u32) {
         let mark = random.random_range(0..=life.marks.len());
         let (moment, expected) = match life.marks.get(mark) {
             Some(at) => (at.moment, life.at(mark)),
-            None => (Moment::Latest, life.now.clone()),
+            None => (RecoveryTarget::Latest, life.now.clone()),
         };
         // All instances are lost.
         node.kill().await;

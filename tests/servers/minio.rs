@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use domicile::backup::bucket::Bucket;
-use domicile::backup::place::{BackupFolder, BucketAccess};
+use domicile::backup::bucket::BackupBucket;
+use domicile::backup::place::{BackupDestination, BucketCredentials};
 use domicile::buckets::Question;
 use domicile::ledger::workflow_file::ObjectStore;
 use nix::sys::signal::{Signal, kill};
@@ -74,7 +74,7 @@ impl Minio {
         let bucket = server.bucket("");
         // MinIO responds to requests before it accepts writes.
         until("MinIO has created the bucket", async || {
-            let made = bucket.store().ask(make).await;
+            let made = bucket.client().ask(make).await;
             made.map_or_else(|fault| fault.code == "BucketAlreadyOwnedByYou", |_| true)
         })
         .await;
@@ -102,7 +102,7 @@ impl Minio {
         let location = [("location", "")];
         let question = Question::get(&location, "get the bucket location");
         until("MinIO responds", async || {
-            let answer = bucket.store().ask(question).await;
+            let answer = bucket.client().ask(question).await;
             // A missing bucket also shows that the server is up.
             answer.map_or_else(|fault| fault.code == "NoSuchBucket", |_| true)
         })
@@ -124,8 +124,8 @@ impl Minio {
     }
 
     /// Returns a backup destination in the bucket. `prefix` must end with a slash.
-    pub fn place(&self, folder: &str) -> BackupFolder {
-        BackupFolder {
+    pub fn place(&self, folder: &str) -> BackupDestination {
+        BackupDestination {
             bucket: ObjectStore {
                 bucket: BUCKET.into(),
                 endpoint: Some(self.endpoint.clone()),
@@ -143,8 +143,8 @@ impl Minio {
     }
 
     /// Returns the credentials and the CA for the bucket.
-    pub fn access(&self) -> BucketAccess {
-        BucketAccess {
+    pub fn access(&self) -> BucketCredentials {
+        BucketCredentials {
             key_id: KEY.into(),
             secret: SECRET.into(),
             ca: self.ca.clone().map(String::into_bytes),
@@ -152,8 +152,8 @@ impl Minio {
     }
 
     /// Returns a client for the backups under `prefix`.
-    pub fn bucket(&self, folder: &str) -> Bucket {
-        Bucket::open(&self.place(folder), &self.access()).unwrap()
+    pub fn bucket(&self, folder: &str) -> BackupBucket {
+        BackupBucket::open(&self.place(folder), &self.access()).unwrap()
     }
 
     /// Writes the backup configuration to `dir`, as an instance finds it in its mounted Secret.

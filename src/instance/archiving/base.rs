@@ -21,11 +21,11 @@ use super::{ArchiveArgs, STATEMENT_TIMEOUT, line, memory, parse_lsn};
 use crate::postgres::session::Session;
 use crate::postgres::{postmaster, programs};
 use domicile_api::names;
-use domicile_backup::backups::Done;
-use domicile_backup::bucket::Bucket;
-use domicile_backup::extent::Extent;
-use domicile_backup::layout::{DONE, base_folder, base_piece, key_end};
-use domicile_backup::place::Mounted;
+use domicile_backup::backups::BaseBackup;
+use domicile_backup::bucket::BackupBucket;
+use domicile_backup::extent::WalSummary;
+use domicile_backup::layout::{BACKUP_METADATA_FILE, base_backup_dir, base_backup_chunk_path, key_suffix};
+use domicile_backup::place::BackupSecret;
 use domicile_backup::{pack, retention};
 use domicile_shared::files;
 use domicile_shared::sealing::sealing;
@@ -56,20 +56,20 @@ const RECOVERY_MINIMUMS_SQL: &str = "SELECT name || ' = ' || setting || E'\\n' F
     'max_worker_processes', 'max_wal_senders', 'max_prepared_transactions', 'max_locks_per_transaction') ORDER BY 1";
 
 /// Takes the base backup `id`. Returns an error message on failure.
-pub async fn take_base_backup(args: ArchiveArgs, destination: Mounted, id: String) -> Result<(), String> {
+pub async fn take_base_backup(args: ArchiveArgs, destination: BackupSecret, id: String) -> Result<(), String> {
     Box::pin(try_take_base_backup(&args, &destination, &id))
         .await
         .map_err(|e| format!("{e:#}"))
 }
 
-async fn try_take_base_backup(args: &ArchiveArgs, destination: &Mounted, id: &str) -> anyhow::Result<()> {
+async fn try_take_base_backup(args: &ArchiveArgs, destination: &BackupSecret, id: &str) -> anyhow::Result<()> {
     let session = Session::connect(&args.run_dir, args.port, "postgres", STATEMENT_TIMEOUT).await?;
-    let store_bucket = Bucket::open(&destination.place, &destination.access)?;
-    let Some(lineage_dir) = line::find_latest(&store_bucket, &destination.place.store_uid).await? else {
+    let store_bucket = BackupBucket::open(&destination.destination, &destination.credentials)?;
+    let Some(lineage_dir) = line::find_latest(&store_bucket, &destination.destination.store_uid).await? else {
         anyhow::bail!("the primary has not started WAL archiving yet");
     };
-    let bucket = store_bucket.within(&lineage_dir);
-    let manifest_key = format!("{}{DONE}", base_folder(id));
+    let bucket = store_bucket.with_subdir(&lineage_dir);
+    let manifest_key = format!("{}{BACKUP_METADATA_FILE}", base_backup_dir(id));
     if bucket.get(&manifest_key, 64 << 10).await?.is_some() {
         return Ok(());
     }
@@ -79,7 +79,7 @@ async fn try_take_base_backup(args: &ArchiveArgs, destination: &Mounted, id: &st
     }
     files::replace(&args.data.join("postgresql.conf"), conf.as_bytes(), 0o600)?;
     let started_at = Timestamp::now();
-    let recipient = destination.recipient(&retention::day(started_at));
+    let recipient = destination.recipient(&retention::format_day(started_at));
     let recipient =
         recipient.ok_or_else(|| anyhow::anyhow!("no backup encryption key is available yet"))?;
     let uploaded = upload_backup(args, &bucket, id, recipient).await?;
@@ -90,7 +90,7 @@ async fn try_take_base_backup(args: &ArchiveArgs, destination: &Mounted, id: &st
     wait_for_archived_wal(&bucket, uploaded.start_lsn, end, segment_bytes).await?;
     let behind_seconds = wait_started_at.elapsed().as_millis().div_ceil(1000);
     let behind_seconds = u64::try_from(behind_seconds).unwrap_or(u64::MAX);
-    let manifest = Done {
+    let manifest = BaseBackup {
         id: id.to_owned(),
         begun_at: started_at,
         finished_at: Timestamp::now(),
@@ -100,7 +100,7 @@ async fn try_take_base_backup(args: &ArchiveArgs, destination: &Mounted, id: &st
         bytes: uploaded.bytes,
         unpacked_bytes: uploaded.uncompressed_bytes,
         behind_seconds: Some(behind_seconds),
-        key: Some(key_end(recipient).to_owned()),
+        key: Some(key_suffix(recipient).to_owned()),
     };
     bucket
         .put(&manifest_key, serde_json::to_vec_pretty(&manifest)?)
@@ -116,7 +116,7 @@ struct UploadSummary {
     uncompressed_bytes: u64,
 }
 
-async fn upload_backup(args: &ArchiveArgs, bucket: &Bucket, id: &str, recipient: &str) -> anyhow::Result<UploadSummary> {
+async fn upload_backup(args: &ArchiveArgs, bucket: &BackupBucket, id: &str, recipient: &str) -> anyhow::Result<UploadSummary> {
     let mut command = programs::command(&args.bin, "pg_basebackup");
     command
         .args(["--pgdata=-", "--format=tar", "--wal-method=none"])
@@ -160,7 +160,7 @@ async fn upload_backup(args: &ArchiveArgs, bucket: &Bucket, id: &str, recipient:
     })
     .enumerate();
     let uploads = numbered.map(|(number, chunk)| async move {
-        let name = base_piece(id, u64::try_from(number).unwrap_or(u64::MAX));
+        let name = base_backup_chunk_path(id, u64::try_from(number).unwrap_or(u64::MAX));
         let length = chunk.len();
         bucket.put(&name, chunk).await.map(|()| length)
     });
@@ -219,7 +219,7 @@ fn compress_and_encrypt(
     let _ = fcntl(&stdout, FcntlArg::F_SETPIPE_SZ(PIPE_BUFFER_BYTES));
     let mut stdout = std::fs::File::from(stdout);
     let encryptor = sealing(recipient, ChunkWriter::new(chunks_tx)).map_err(anyhow::Error::msg)?;
-    let mut compressor = zstd::stream::write::Encoder::new(encryptor, pack::LEVEL)?;
+    let mut compressor = zstd::stream::write::Encoder::new(encryptor, pack::COMPRESSION_LEVEL)?;
     let (mut total_bytes, mut prefix) = (0, Vec::with_capacity(LABEL_PREFIX_BYTES));
     let mut buffer = vec![0; 256 << 10];
     loop {
@@ -296,27 +296,27 @@ fn parse_start_lsn(tar: &[u8]) -> Option<String> {
 ///
 /// A standby can have WAL that a later primary discards. That WAL is never archived, so the wait
 /// times out and the backup is not marked as complete.
-async fn wait_for_archived_wal(bucket: &Bucket, start: u64, end: u64, segment_bytes: u64) -> anyhow::Result<()> {
-    let (mut extent, mut last_key) = (Extent::new(segment_bytes), String::new());
+async fn wait_for_archived_wal(bucket: &BackupBucket, start: u64, end: u64, segment_bytes: u64) -> anyhow::Result<()> {
+    let (mut extent, mut last_key) = (WalSummary::new(segment_bytes), String::new());
     let archived = async {
         let mut interval = INITIAL_POLL_INTERVAL;
         loop {
             // List only new objects, because a lineage can have many thousands.
             let after = last_key.clone();
-            let mut pages = bucket.pages("wal/", &after);
-            while let Some(page) = pages.next().await? {
+            let mut pages = bucket.list_pages("wal/", &after);
+            while let Some(page) = pages.next_page().await? {
                 for object in page {
                     extent.add(&object);
                     last_key = object.name;
                 }
             }
             let reached_end = extent.end().is_some_and(|(at, _)| at >= end);
-            match extent.gap(start) {
+            match extent.first_gap(start) {
                 None if reached_end => return anyhow::Ok(()),
                 None => {}
                 // Segments are uploaded concurrently and can arrive out of order, so list from the
                 // start again.
-                Some(_) => (extent, last_key) = (Extent::new(segment_bytes), String::new()),
+                Some(_) => (extent, last_key) = (WalSummary::new(segment_bytes), String::new()),
             }
             tokio::time::sleep(interval).await;
             interval = (interval * 2).min(MAX_POLL_INTERVAL);

@@ -21,8 +21,8 @@ use serde_json::json;
 use super::STATEMENT_TIMEOUT;
 use super::sending::WalUploader;
 use crate::postgres::session::Session;
-use domicile_backup::bucket::Bucket;
-use domicile_backup::erased::{WRITTEN, WrittenUpTo};
+use domicile_backup::bucket::BackupBucket;
+use domicile_backup::erased::{WATERMARK_FILE, JournalWatermark};
 use domicile_backup::layout;
 
 /// Must match the `LIMIT` in `PENDING_ROWS_SQL`. Each row can cover hundreds of data subjects.
@@ -44,7 +44,7 @@ pub struct JournalUploader {
     /// The number of the last object, from any term.
     last_number: u64,
     /// The end of this lineage's journal, or `None` if it has no objects.
-    watermark: Option<WrittenUpTo>,
+    watermark: Option<JournalWatermark>,
     /// Whether this uploader has written `written.json`. It is rewritten after each start, because
     /// a lifecycle rule could otherwise expire it.
     watermark_uploaded: bool,
@@ -57,18 +57,18 @@ pub struct JournalUploader {
 impl JournalUploader {
     /// Creates an uploader that continues after the highest object number in the bucket.
     pub async fn new(wal_uploader: &WalUploader, term: u64) -> anyhow::Result<Self> {
-        let mut watermark: Option<WrittenUpTo> = None;
-        let mut pages = wal_uploader.bucket().pages("erased/", "");
-        while let Some(page) = pages.next().await? {
+        let mut watermark: Option<JournalWatermark> = None;
+        let mut pages = wal_uploader.bucket().list_pages("erased/", "");
+        while let Some(page) = pages.next_page().await? {
             let listed = page.iter().filter_map(|object| {
-                let erased = layout::erased_number(&object.name)?;
-                let at = object.written;
-                Some(WrittenUpTo { erased, at })
+                let erased = layout::parse_journal_number(&object.name)?;
+                let at = object.last_modified;
+                Some(JournalWatermark { erased, at })
             });
             watermark = listed.chain(watermark).max_by_key(|watermark| watermark.erased);
         }
-        let stored = wal_uploader.bucket().get(WRITTEN, MAX_WATERMARK_BYTES).await?;
-        let stored = stored.and_then(|stored| serde_json::from_slice::<WrittenUpTo>(&stored).ok());
+        let stored = wal_uploader.bucket().get(WATERMARK_FILE, MAX_WATERMARK_BYTES).await?;
+        let stored = stored.and_then(|stored| serde_json::from_slice::<JournalWatermark>(&stored).ok());
         let watermark = watermark
             .into_iter()
             .chain(stored)
@@ -89,7 +89,7 @@ impl JournalUploader {
     /// deleted.
     pub async fn upload_pending(
         &mut self,
-        bucket: &Bucket,
+        bucket: &BackupBucket,
         (run_dir, port): (&Path, u16),
         database: &str,
         oldest_day: Option<&str>,
@@ -109,7 +109,7 @@ impl JournalUploader {
             let row = session.query_one(JOURNAL_AND_LEDGERS_EXIST_SQL).await?;
             self.table_exists = row.try_get(0)?;
             if row.try_get(1)? && !self.ledger_marker_uploaded {
-                bucket.put(layout::WORKFLOWS, "{}").await?;
+                bucket.put(layout::WORKFLOWS_MARKER_FILE, "{}").await?;
                 self.ledger_marker_uploaded = true;
             }
             if self.table_exists {
@@ -121,7 +121,7 @@ impl JournalUploader {
             }
         }
         if let Some(watermark) = self.watermark.filter(|_| !self.watermark_uploaded) {
-            bucket.put(WRITTEN, serde_json::to_vec(&watermark)?).await?;
+            bucket.put(WATERMARK_FILE, serde_json::to_vec(&watermark)?).await?;
             self.watermark_uploaded = true;
         }
         if !self.table_exists {
@@ -141,15 +141,15 @@ impl JournalUploader {
             let number = self.last_number + 1;
             let object = serde_json::to_vec(&json!({ "rows": entries }))?;
             bucket
-                .put(&layout::erased(self.term, number), object)
+                .put(&layout::journal_object_path(self.term, number), object)
                 .await?;
             self.last_number = number;
-            let watermark = WrittenUpTo {
+            let watermark = JournalWatermark {
                 erased: number,
                 at: Timestamp::now(),
             };
             self.watermark = Some(watermark);
-            bucket.put(WRITTEN, serde_json::to_vec(&watermark)?).await?;
+            bucket.put(WATERMARK_FILE, serde_json::to_vec(&watermark)?).await?;
             self.watermark_uploaded = true;
             let ids = format!("{{{}}}", ids.join(","));
             session.query_exists(MARK_ARCHIVED_SQL, &[&number.to_string(), &ids]).await?;

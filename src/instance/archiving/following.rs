@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use super::{line, slot};
 use crate::postgres::session::Session;
-use domicile_backup::bucket::Bucket;
-use domicile_backup::extent::Extent;
-use domicile_backup::place::Mounted;
+use domicile_backup::bucket::BackupBucket;
+use domicile_backup::extent::WalSummary;
+use domicile_backup::place::BackupSecret;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
 
@@ -23,7 +23,7 @@ pub struct ArchiveTracker {
 }
 
 impl ArchiveTracker {
-    pub async fn poll_if_due(&mut self, session: &Session, destination: &Mounted) -> anyhow::Result<()> {
+    pub async fn poll_if_due(&mut self, session: &Session, destination: &BackupSecret) -> anyhow::Result<()> {
         if self.last_poll_at.is_some_and(|at| at.elapsed() < POLL_INTERVAL) {
             return Ok(());
         }
@@ -32,26 +32,26 @@ impl ArchiveTracker {
         slot::ensure(session).await?;
         let bytes = "SELECT bytes_per_wal_segment::bigint FROM pg_control_init()";
         let bytes = u64::try_from(session.query_one(bytes).await?.try_get::<_, i64>(0)?)?;
-        let store_bucket = Bucket::open(&destination.place, &destination.access)?;
-        let Some(lineage_dir) = line::find_latest(&store_bucket, &destination.place.store_uid).await? else {
+        let store_bucket = BackupBucket::open(&destination.destination, &destination.credentials)?;
+        let Some(lineage_dir) = line::find_latest(&store_bucket, &destination.destination.store_uid).await? else {
             return Ok(());
         };
         let after = match &self.cursor {
             Some((cursor_dir, last_key)) if *cursor_dir == lineage_dir => last_key.clone(),
             _ => String::new(),
         };
-        let (mut extent, mut last_key) = (Extent::new(bytes), after.clone());
-        let lineage = store_bucket.within(&lineage_dir);
-        let mut pages = lineage.pages("wal/", &after);
-        while let Some(page) = pages.next().await? {
+        let (mut extent, mut last_key) = (WalSummary::new(bytes), after.clone());
+        let lineage = store_bucket.with_subdir(&lineage_dir);
+        let mut pages = lineage.list_pages("wal/", &after);
+        while let Some(page) = pages.next_page().await? {
             for object in page {
                 extent.add(&object);
                 last_key = object.name;
             }
         }
         let end = if after.is_empty() {
-            extent.goes_on_at()
-        } else if extent.gap(self.archived_lsn).is_some() {
+            extent.resume_lsn()
+        } else if extent.first_gap(self.archived_lsn).is_some() {
             // The missing segments may have arrived since, but sort before the cursor. List from
             // the start next time.
             self.cursor = None;

@@ -16,10 +16,10 @@ use super::{wal_dir, parse_lsn};
 use crate::postgres::session::Session;
 use crate::postgres::wal::{self, TimelineHistory};
 use crate::restore::again;
-use domicile_backup::bucket::Bucket;
-use domicile_backup::extent::Extent;
-use domicile_backup::layout::{self, BY_HAND, LINE, Line, README};
-use domicile_backup::place::Mounted;
+use domicile_backup::bucket::BackupBucket;
+use domicile_backup::extent::WalSummary;
+use domicile_backup::layout::{self, MANUAL_RESTORE_SCRIPT, LINEAGE_FILE, LineageMetadata, README_FILE};
+use domicile_backup::place::BackupSecret;
 use domicile_failover::History;
 
 /// Size limit for reading `line.json`.
@@ -29,7 +29,7 @@ const MAX_METADATA_BYTES: usize = 64 << 10;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocalWalHistory {
     /// The properties that all WAL of a lineage shares.
-    pub metadata: Line,
+    pub metadata: LineageMetadata,
     /// The current timeline.
     pub timeline: u32,
     /// The earlier timelines, each with the LSN at which it ended.
@@ -56,7 +56,7 @@ impl LocalWalHistory {
             ancestors.with_context(|| format!("failed to read the history file of timeline {timeline}"))?
         };
         Ok(Self {
-            metadata: Line {
+            metadata: LineageMetadata {
                 system_identifier: row.try_get(0)?,
                 segment_bytes: u64::try_from(row.try_get::<_, i64>(1)?)?,
                 postgres: u32::try_from(row.try_get::<_, i32>(2)?)?,
@@ -113,10 +113,10 @@ impl LocalWalHistory {
 }
 
 /// Returns the directory of the store's latest lineage, if it has one.
-pub async fn find_latest(bucket: &Bucket, store_uid: &str) -> anyhow::Result<Option<String>> {
-    let dirs = bucket.folders("").await?;
+pub async fn find_latest(bucket: &BackupBucket, store_uid: &str) -> anyhow::Result<Option<String>> {
+    let dirs = bucket.list_dirs("").await?;
     let lineages = dirs.into_iter().filter_map(|dir| {
-        let term = layout::line_term(&dir, Some(store_uid))?;
+        let term = layout::parse_lineage_term(&dir, Some(store_uid))?;
         Some((term, dir))
     });
     Ok(lineages.max().map(|(_, dir)| dir))
@@ -125,33 +125,33 @@ pub async fn find_latest(bucket: &Bucket, store_uid: &str) -> anyhow::Result<Opt
 /// Returns the lineage that the local WAL continues, and the LSN at which archiving resumes.
 /// Creates a new lineage if the latest one does not match.
 pub async fn find_or_create(
-    destination: &Mounted,
+    destination: &BackupSecret,
     local: &LocalWalHistory,
     term: u64,
-) -> anyhow::Result<(Bucket, Option<u64>)> {
-    let open = || Bucket::open(&destination.place, &destination.access);
+) -> anyhow::Result<(BackupBucket, Option<u64>)> {
+    let open = || BackupBucket::open(&destination.destination, &destination.credentials);
     let store_bucket = open()?;
-    if let Some(dir) = find_latest(&store_bucket, &destination.place.store_uid).await? {
-        let lineage = open()?.within(&dir);
-        let stored = lineage.get(LINE, MAX_METADATA_BYTES).await?;
-        let stored: Option<Line> = stored.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+    if let Some(dir) = find_latest(&store_bucket, &destination.destination.store_uid).await? {
+        let lineage = open()?.with_subdir(&dir);
+        let stored = lineage.get(LINEAGE_FILE, MAX_METADATA_BYTES).await?;
+        let stored: Option<LineageMetadata> = stored.and_then(|bytes| serde_json::from_slice(&bytes).ok());
         // A lifecycle rule may have expired `line.json`. The WAL history alone then decides.
         let same_system = stored.as_ref().is_none_or(|stored| {
             stored.system_identifier == local.metadata.system_identifier
                 && stored.segment_bytes == local.metadata.segment_bytes
         });
         // Earlier releases did not record the database owner.
-        let metadata = Line {
+        let metadata = LineageMetadata {
             owner: local.metadata.owner.clone(),
             ..stored.unwrap_or_else(|| local.metadata.clone())
         };
         let archived = list_archived_wal(&lineage, local.metadata.segment_bytes).await?;
-        match (archived.newest(), archived.end()) {
+        match (archived.latest_timeline_and_term(), archived.end()) {
             (Some((timeline, term)), Some((end, _)))
                 if same_system && local.continues_from(timeline, end, term) =>
             {
                 write_metadata(&store_bucket, &lineage, &metadata).await?;
-                return Ok((lineage, archived.goes_on_at()));
+                return Ok((lineage, archived.resume_lsn()));
             }
             (None, _) if same_system => {
                 write_metadata(&store_bucket, &lineage, &metadata).await?;
@@ -163,16 +163,16 @@ pub async fn find_or_create(
                  backups)"
             ),
         }
-        if layout::line_term(&dir, None).is_some_and(|start_term| start_term >= term) {
+        if layout::parse_lineage_term(&dir, None).is_some_and(|start_term| start_term >= term) {
             bail!(
                 "the backups in bucket folder {dir} do not match this store's WAL history, which means that another store is \
                  writing to the same prefix; give each cluster its own spec.s3.prefix in its BackupLocation"
             );
         }
     }
-    let dir = layout::line_folder(&destination.place.store_uid, term);
-    let lineage = open()?.within(&dir);
-    let start_term = Line {
+    let dir = layout::lineage_dir(&destination.destination.store_uid, term);
+    let lineage = open()?.with_subdir(&dir);
+    let start_term = LineageMetadata {
         begun_at: Some(Timestamp::now()),
         ..local.metadata.clone()
     };
@@ -185,18 +185,18 @@ pub async fn find_or_create(
 ///
 /// Lifecycle rules can expire old objects, so they are rewritten whenever archiving starts. That
 /// happens daily, because each day has its own key.
-async fn write_metadata(store_bucket: &Bucket, lineage: &Bucket, metadata: &Line) -> anyhow::Result<()> {
-    store_bucket.put(README, &include_bytes!("readme.txt")[..]).await?;
+async fn write_metadata(store_bucket: &BackupBucket, lineage: &BackupBucket, metadata: &LineageMetadata) -> anyhow::Result<()> {
+    store_bucket.put(README_FILE, &include_bytes!("readme.txt")[..]).await?;
     let script = &include_bytes!("restore-by-hand.sh")[..];
-    store_bucket.put(BY_HAND, script).await?;
-    lineage.put(LINE, serde_json::to_vec_pretty(metadata)?).await?;
+    store_bucket.put(MANUAL_RESTORE_SCRIPT, script).await?;
+    lineage.put(LINEAGE_FILE, serde_json::to_vec_pretty(metadata)?).await?;
     Ok(())
 }
 
 /// Lists the lineage's WAL objects and returns the range that they cover.
-async fn list_archived_wal(lineage: &Bucket, segment_bytes: u64) -> anyhow::Result<Extent> {
-    let (mut archived, mut pages) = (Extent::new(segment_bytes), lineage.pages("wal/", ""));
-    while let Some(page) = pages.next().await? {
+async fn list_archived_wal(lineage: &BackupBucket, segment_bytes: u64) -> anyhow::Result<WalSummary> {
+    let (mut archived, mut pages) = (WalSummary::new(segment_bytes), lineage.list_pages("wal/", ""));
+    while let Some(page) = pages.next_page().await? {
         for object in &page {
             archived.add(object);
         }
@@ -219,12 +219,12 @@ mod tests {
     #[test]
     fn continues_only_from_prefix_of_own_history() {
         let local = LocalWalHistory {
-            metadata: Line {
+            metadata: LineageMetadata {
                 system_identifier: "7".into(),
                 segment_bytes: 100,
                 postgres: 17,
                 database: "app".into(),
-                ..Line::default()
+                ..LineageMetadata::default()
             },
             timeline: 4,
             ancestors: vec![(1, 150), (2, 320)],

@@ -32,7 +32,7 @@ use self::following::ArchiveTracker;
 use self::orders::{ArchiverStatus, BaseBackupStatus, ArchiverDirective};
 use self::sending::WalUploader;
 use crate::postgres::session::Session;
-use domicile_backup::place::Mounted;
+use domicile_backup::place::BackupSecret;
 
 pub use self::slot::ARCHIVE_SLOT_NAME;
 
@@ -78,7 +78,7 @@ pub async fn run(args: ArchiveArgs) -> anyhow::Result<()> {
         failures: 0,
     };
     loop {
-        let destination = match Mounted::read(&archiver.args.backup) {
+        let destination = match BackupSecret::read(&archiver.args.backup) {
             Ok(Some(destination)) => destination,
             Ok(None) => return Ok(()),
             Err(error) => {
@@ -114,7 +114,7 @@ struct Archiver {
 /// The archiver's current work, and the conditions under which it began. The work restarts when any
 /// of them changes.
 struct Assignment {
-    destination: Mounted,
+    destination: BackupSecret,
     is_primary: bool,
     term: u64,
     worker: RoleWorker,
@@ -134,7 +134,7 @@ struct BaseBackupJob {
 }
 
 impl Archiver {
-    async fn tick(&mut self, destination: &Mounted, directive: &ArchiverDirective) -> anyhow::Result<()> {
+    async fn tick(&mut self, destination: &BackupSecret, directive: &ArchiverDirective) -> anyhow::Result<()> {
         if self.session.as_ref().is_none_or(Session::is_closed) {
             self.assignment = None;
             let (run, port) = (&self.args.run_dir, self.args.port);
@@ -173,7 +173,7 @@ impl Archiver {
                 let (uploader, journal) = &mut **uploaders;
                 uploader.upload_pending(session, &mut self.state).await?;
                 let socket = (self.args.run_dir.as_path(), self.args.port);
-                let oldest_day = destination.place.oldest_day.as_deref();
+                let oldest_day = destination.destination.oldest_day.as_deref();
                 journal
                     .upload_pending(uploader.bucket(), socket, &directive.database, oldest_day)
                     .await?;
@@ -188,7 +188,7 @@ impl Archiver {
     }
 
     /// Starts the requested base backup, or collects its result.
-    fn reconcile_base_backup(&mut self, destination: &Mounted, directive: &ArchiverDirective) {
+    fn reconcile_base_backup(&mut self, destination: &BackupSecret, directive: &ArchiverDirective) {
         let Some(id) = &directive.backup else {
             self.base_backup = None;
             self.state.base = None;

@@ -17,11 +17,11 @@ use super::orders::{ArchiverStatus, ArchiverDirective};
 use super::{flushed, wal_dir, slot};
 use crate::postgres::session::Session;
 use crate::postgres::wal;
-use domicile_backup::bucket::Bucket;
-use domicile_backup::layout::{LogObject, segment, segment_name};
+use domicile_backup::bucket::BackupBucket;
+use domicile_backup::layout::{WalObject, parse_segment_name, segment_name};
 #[cfg(doc)]
-use domicile_backup::log::Log;
-use domicile_backup::place::Mounted;
+use domicile_backup::log::WalIndex;
+use domicile_backup::place::BackupSecret;
 use domicile_backup::{pack, retention};
 
 /// Number of segments that are uploaded concurrently.
@@ -31,8 +31,8 @@ const MAX_SEGMENTS_PER_TICK: usize = 16;
 
 /// Uploads the primary's WAL to one lineage.
 pub struct WalUploader {
-    bucket: Bucket,
-    destination: Mounted,
+    bucket: BackupBucket,
+    destination: BackupSecret,
     term: u64,
     history: LocalWalHistory,
     wal_dir: PathBuf,
@@ -49,7 +49,7 @@ impl WalUploader {
     /// Selects the lineage and determines where archiving resumes.
     pub async fn new(
         session: &Session,
-        destination: &Mounted,
+        destination: &BackupSecret,
         directive: &ArchiverDirective,
         data: &Path,
     ) -> anyhow::Result<Self> {
@@ -89,7 +89,7 @@ impl WalUploader {
     }
 
     /// Returns the bucket, scoped to the lineage's directory.
-    pub fn bucket(&self) -> &Bucket {
+    pub fn bucket(&self) -> &BackupBucket {
         &self.bucket
     }
 
@@ -103,7 +103,7 @@ impl WalUploader {
             return Ok(());
         };
         let segment_bytes = self.history.metadata.segment_bytes;
-        let partial_interval = Duration::from_secs(self.destination.place.tail_seconds);
+        let partial_interval = Duration::from_secs(self.destination.destination.tail_seconds);
         let before = (self.next_segment_lsn, self.archived_lsn);
         // Upload the timeline history first, because a restore needs to know where the timelines
         // forked.
@@ -128,7 +128,7 @@ impl WalUploader {
             match result {
                 Ok(start_lsn) => uploaded_to = start_lsn + segment_bytes,
                 // Stop here: when the next uploader resumes, it detects a missing segment only
-                // among the last few ([`Log::goes_on_at`]).
+                // among the last few ([`WalIndex::resume_lsn`]).
                 Err(error) => {
                     failed = Some(error);
                     break;
@@ -198,16 +198,16 @@ impl WalUploader {
     }
 
     async fn encrypt_and_upload(&self, file: String, partial_length: Option<u64>, content: Vec<u8>) -> anyhow::Result<()> {
-        let today = retention::day(Timestamp::now());
+        let today = retention::format_day(Timestamp::now());
         let recipient = self.destination.recipient(&today);
         let recipient = recipient.context("no backup encryption key is available yet")?;
         let recipient = recipient.to_owned();
-        let packed = tokio::task::spawn_blocking(move || pack::pack(&recipient, &content)).await?;
+        let packed = tokio::task::spawn_blocking(move || pack::compress_and_encrypt(&recipient, &content)).await?;
         let packed = packed.map_err(anyhow::Error::msg)?;
-        let object = LogObject {
+        let object = WalObject {
             term: self.term,
             file,
-            upto: partial_length,
+            partial_len: partial_length,
         };
         Ok(self.bucket.put(&object.name(), packed).await?)
     }
@@ -232,7 +232,7 @@ fn has_expected_page_addresses(content: &[u8], lsn: u64) -> bool {
 fn oldest_segment_lsn(dir: &Path, segment_bytes: u64) -> Option<u64> {
     let files = std::fs::read_dir(dir).ok()?.flatten();
     let numbers = files.filter_map(|file| {
-        let (_, number) = segment(file.file_name().to_str()?, segment_bytes)?;
+        let (_, number) = parse_segment_name(file.file_name().to_str()?, segment_bytes)?;
         Some(number)
     });
     numbers.min().map(|number| number * segment_bytes)

@@ -19,8 +19,8 @@ use uuid::Uuid;
 
 use crate::agent::voter_names::IN_BUCKET;
 use crate::apiserver::store_view::WitnessStorage;
-use domicile_backup::bucket::Bucket;
-use domicile_backup::place::Mounted;
+use domicile_backup::bucket::BackupBucket;
+use domicile_backup::place::BackupSecret;
 
 /// The name of the witness object in the store's directory.
 const WITNESS_OBJECT: &str = "witness.json";
@@ -30,8 +30,8 @@ const CONFIG_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The mounted configuration, and either the tested bucket or the reason why it is unusable.
 #[derive(Clone)]
 struct BucketState {
-    config: Option<Mounted>,
-    bucket: Result<Arc<Bucket>, String>,
+    config: Option<BackupSecret>,
+    bucket: Result<Arc<BackupBucket>, String>,
 }
 
 /// `None` if no bucket is configured.
@@ -77,7 +77,7 @@ impl BucketWitness {
     }
 
     /// Returns the bucket, or `None` if the witness is in the API server.
-    fn bucket(&self) -> anyhow::Result<Option<Arc<Bucket>>> {
+    fn bucket(&self) -> anyhow::Result<Option<Arc<BackupBucket>>> {
         let current = lock(&self.state).clone();
         current.map(|current| current.bucket)
             .transpose()
@@ -86,8 +86,8 @@ impl BucketWitness {
 }
 
 /// Reads the mounted configuration. `untested` supplies the initial state of the configured bucket.
-fn read_config(config_dir: &Path, untested: impl FnOnce() -> Result<Arc<Bucket>, String>) -> Option<BucketState> {
-    match Mounted::read(config_dir) {
+fn read_config(config_dir: &Path, untested: impl FnOnce() -> Result<Arc<BackupBucket>, String>) -> Option<BucketState> {
+    match BackupSecret::read(config_dir) {
         Ok(None) => None,
         Ok(config) => Some(BucketState {
             config,
@@ -131,22 +131,22 @@ async fn watch_config(config_dir: PathBuf, test_object: String, state: SharedBuc
     }
 }
 
-async fn open_and_verify(config: &Mounted, test_object: &str) -> anyhow::Result<Arc<Bucket>> {
-    let bucket = Bucket::open(&config.place, &config.access)?;
+async fn open_and_verify(config: &BackupSecret, test_object: &str) -> anyhow::Result<Arc<BackupBucket>> {
+    let bucket = BackupBucket::open(&config.destination, &config.credentials)?;
     verify_conditional_writes(&bucket, test_object).await?;
     Ok(Arc::new(bucket))
 }
 
 /// Verifies that only one of two writes with the same precondition succeeds. The test object is
 /// left in place, because deleting it would require another permission.
-async fn verify_conditional_writes(bucket: &Bucket, test_object: &str) -> anyhow::Result<()> {
-    bucket.exchange(test_object, None, "0").await?;
-    let etag = bucket.tagged(test_object).await?.map(|(_, etag)| etag);
+async fn verify_conditional_writes(bucket: &BackupBucket, test_object: &str) -> anyhow::Result<()> {
+    bucket.compare_and_swap(test_object, None, "0").await?;
+    let etag = bucket.get_with_etag(test_object).await?.map(|(_, etag)| etag);
     let etag = etag.context("the bucket did not return a test object that was just written")?;
     let text = |label: &str| format!("{label} {}", Uuid::new_v4());
-    let recreated = bucket.exchange(test_object, None, text("1")).await?;
-    let first = bucket.exchange(test_object, Some(&etag), text("2")).await?;
-    let second = bucket.exchange(test_object, Some(&etag), text("3")).await?;
+    let recreated = bucket.compare_and_swap(test_object, None, text("1")).await?;
+    let first = bucket.compare_and_swap(test_object, Some(&etag), text("2")).await?;
+    let second = bucket.compare_and_swap(test_object, Some(&etag), text("3")).await?;
     if recreated || !first || second {
         bail!(
             "the object store does not enforce conditional writes (If-Match, If-None-Match), so two clusters could both win the witness \
@@ -156,9 +156,9 @@ async fn verify_conditional_writes(bucket: &Bucket, test_object: &str) -> anyhow
     Ok(())
 }
 
-async fn read_or_create(bucket: &Bucket) -> anyhow::Result<ConfigMap> {
+async fn read_or_create(bucket: &BackupBucket) -> anyhow::Result<ConfigMap> {
     loop {
-        if let Some((text, etag)) = bucket.tagged(WITNESS_OBJECT).await? {
+        if let Some((text, etag)) = bucket.get_with_etag(WITNESS_OBJECT).await? {
             let mut object: ConfigMap = serde_json::from_slice(&text)
                 .context("invalid content; delete the object so that a new witness replaces it")?;
             object.metadata.resource_version = Some(etag);
@@ -169,7 +169,7 @@ async fn read_or_create(bucket: &Bucket) -> anyhow::Result<ConfigMap> {
         let mut created = ConfigMap::default();
         created.metadata.uid = Some(format!("{IN_BUCKET}{}", Uuid::new_v4()));
         let text = serde_json::to_vec(&created)?;
-        bucket.exchange(WITNESS_OBJECT, None, text).await?;
+        bucket.compare_and_swap(WITNESS_OBJECT, None, text).await?;
     }
 }
 
@@ -196,7 +196,7 @@ impl WitnessStorage for BucketWitness {
             let etag = object.metadata.resource_version.take();
             let etag = etag.context("the ETag of the object is unknown")?;
             let text = serde_json::to_vec(&object)?;
-            Ok(bucket.exchange(WITNESS_OBJECT, Some(&etag), text).await?)
+            Ok(bucket.compare_and_swap(WITNESS_OBJECT, Some(&etag), text).await?)
         }
         .boxed()
     }

@@ -10,7 +10,7 @@ use tracing::warn;
 
 use crate::config::InstanceConfig;
 use crate::postgres::settings::BackupSettings;
-use domicile_backup::place::{self, Resting};
+use domicile_backup::place::{self, SuspendedBackups};
 use domicile_backup::retention;
 use domicile_shared::authorities;
 use domicile_shared::tls::{Certificate, Credentials, Passwords};
@@ -31,9 +31,9 @@ pub(super) struct MountedSecrets {
     /// The passwords of declared roles.
     pub(super) role_passwords: Passwords,
     /// The backup destination. `None` if no backups are to be written.
-    pub(super) backup: Option<place::Mounted>,
+    pub(super) backup: Option<place::BackupSecret>,
     /// The settings that apply while backups exist but writing to the bucket is suspended.
-    suspended_backups: Option<Resting>,
+    suspended_backups: Option<SuspendedBackups>,
     loaded_at: Option<Instant>,
 }
 
@@ -41,7 +41,7 @@ impl MountedSecrets {
     /// Returns the backup settings that workers need, or `None` if no backup could restore erased
     /// data.
     pub(super) fn backup_settings(&self) -> Option<BackupSettings> {
-        let today = retention::day(Timestamp::now());
+        let today = retention::format_day(Timestamp::now());
         let Some(backup) = &self.backup else {
             return self.suspended_backups.clone().map(|suspended| BackupSettings {
                 journal_recipient: suspended.recipient,
@@ -51,7 +51,7 @@ impl MountedSecrets {
         };
         Some(BackupSettings {
             journal_recipient: backup.recipient(&today)?.to_owned(),
-            expiry_days: backup.place.gone_after_days,
+            expiry_days: backup.destination.gone_after_days,
             suspended: false,
         })
     }
@@ -59,7 +59,7 @@ impl MountedSecrets {
     /// Returns whether WAL must be retained for a bucket to which archiving is currently suspended.
     pub(super) fn retains_wal(&self) -> bool {
         let suspended = self.suspended_backups.as_ref();
-        suspended.is_some_and(|suspended| suspended.holds_log(Timestamp::now()))
+        suspended.is_some_and(|suspended| suspended.retains_wal(Timestamp::now()))
     }
 
     /// Reloads the Secrets if a reload is due or a required one is missing. Returns the certificate
@@ -85,11 +85,11 @@ impl MountedSecrets {
                 warn!(error = %e, "failed to read the Secret with the passwords of declared roles");
             }
         }
-        match place::Mounted::read(&config.backup) {
+        match place::BackupSecret::read(&config.backup) {
             Ok(backup) => self.backup = backup,
             Err(error) => warn!(error = %error, "failed to read the backup destination Secret"),
         }
-        match Resting::read(&config.backup) {
+        match SuspendedBackups::read(&config.backup) {
             Ok(suspended) => self.suspended_backups = suspended,
             Err(error) => warn!(error = %error, "failed to read the backup destination Secret"),
         }

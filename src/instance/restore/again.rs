@@ -7,10 +7,10 @@
 use std::path::Path;
 
 use domicile_api::store_backup::RestoreRecord;
-use domicile_backup::backups::Moment;
-use domicile_backup::layout::{self, LINE, Line};
-use domicile_backup::order::{Order, Restored};
-use domicile_backup::place::Mounted;
+use domicile_backup::backups::RecoveryTarget;
+use domicile_backup::layout::{self, LINEAGE_FILE, LineageMetadata};
+use domicile_backup::order::{RestoreRequest, RestoreOrigin};
+use domicile_backup::place::BackupSecret;
 use domicile_shared::files;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -28,13 +28,13 @@ const MAX_METADATA_BYTES: usize = 64 << 10;
 #[derive(Serialize, Deserialize)]
 struct Provenance {
     /// The source store and recovery target of the restore.
-    by: Restored,
+    by: RestoreOrigin,
     record: RestoreRecord,
 }
 
 /// Writes [`PROVENANCE_FILE`] to `pgdata`.
-pub fn write_provenance(pgdata: &Path, request: &Order, record: &RestoreRecord) -> Result<(), String> {
-    let (source, record) = (request.restored(), record.clone());
+pub fn write_provenance(pgdata: &Path, request: &RestoreRequest, record: &RestoreRecord) -> Result<(), String> {
+    let (source, record) = (request.origin(), record.clone());
     let json = serde_json::to_vec(&Provenance { by: source, record });
     let result = json.map_err(std::io::Error::other);
     let result = result.and_then(|json| files::replace(&pgdata.join(PROVENANCE_FILE), &json, 0o600));
@@ -44,7 +44,7 @@ pub fn write_provenance(pgdata: &Path, request: &Order, record: &RestoreRecord) 
 /// Returns the restore that created `pgdata`. Returns `None` if it was not restored, or was
 /// restored by an earlier release.
 #[must_use]
-pub fn restore_source(pgdata: &Path) -> Option<Restored> {
+pub fn restore_source(pgdata: &Path) -> Option<RestoreOrigin> {
     Some(read_provenance(pgdata)?.by)
 }
 
@@ -58,8 +58,8 @@ fn read_provenance(pgdata: &Path) -> Option<Provenance> {
 /// # Errors
 /// Fails if `request` did not create that data. It is never overwritten, and must not be mistaken
 /// for the requested restore.
-pub fn existing_record(volume: &Volume, request: &Order) -> Result<RestoreRecord, String> {
-    let requested = request.restored();
+pub fn existing_record(volume: &Volume, request: &RestoreRequest) -> Result<RestoreRecord, String> {
+    let requested = request.origin();
     let (source, record) = match read_provenance(&volume.pgdata()) {
         Some(provenance) => (Some(provenance.by), Some(provenance.record)),
         None => (None, volume.read_state(RECORD_FILE).map_err(|e| format!("{e:#}"))?),
@@ -76,36 +76,36 @@ pub fn existing_record(volume: &Volume, request: &Order) -> Result<RestoreRecord
     ))
 }
 
-fn is_same_restore(record: &RestoreRecord, source: Option<Restored>, requested: &Restored) -> bool {
+fn is_same_restore(record: &RestoreRecord, source: Option<RestoreOrigin>, requested: &RestoreOrigin) -> bool {
     if let Some(source) = source {
         return source == *requested;
     }
     // Earlier releases stored only the record, not the recovery target.
-    let past_target = match requested.moment {
-        Moment::Time(target_time) => record.last_commit.as_ref().is_some_and(|last| last.0 > target_time),
-        Moment::Latest | Moment::Position(_) => false,
+    let past_target = match requested.recovery_target {
+        RecoveryTarget::Time(target_time) => record.last_commit.as_ref().is_some_and(|last| last.0 > target_time),
+        RecoveryTarget::Latest | RecoveryTarget::Position(_) => false,
     };
     record.store == requested.store && !past_target
 }
 
 /// Fails if the same restore has created this store before, and the store has since written backups
 /// that repeating the restore would discard.
-pub async fn ensure_no_newer_backups(mounted: &Mounted, request: &Order) -> Result<(), String> {
+pub async fn ensure_no_newer_backups(mounted: &BackupSecret, request: &RestoreRequest) -> Result<(), String> {
     let Some(target_store) = &request.into else {
         return Ok(());
     };
     let same_store = *target_store == request.store;
     // Restoring the store's own latest commit includes everything that it has written since.
-    if same_store && request.moment == Moment::Latest {
+    if same_store && request.recovery_target == RecoveryTarget::Latest {
         return Ok(());
     }
     let source_suffix = format!("{}/", request.store);
-    let Some(prefix) = mounted.place.folder.strip_suffix(&source_suffix) else {
+    let Some(prefix) = mounted.destination.folder.strip_suffix(&source_suffix) else {
         return Ok(());
     };
     let mut own_location = mounted.clone();
-    own_location.place.folder = format!("{prefix}{target_store}/");
-    let Some(last_archived) = last_archive_time(&own_location, &request.restored()).await? else {
+    own_location.destination.folder = format!("{prefix}{target_store}/");
+    let Some(last_archived) = last_archive_time(&own_location, &request.origin()).await? else {
         return Ok(());
     };
     let name = target_store.rsplit('/').next().unwrap_or_default();
@@ -123,16 +123,16 @@ pub async fn ensure_no_newer_backups(mounted: &Mounted, request: &Order) -> Resu
 
 /// Returns when the store that `requested` created last archived WAL, or `None` if it has no
 /// completed backups.
-async fn last_archive_time(own_location: &Mounted, requested: &Restored) -> Result<Option<Timestamp>, String> {
+async fn last_archive_time(own_location: &BackupSecret, requested: &RestoreOrigin) -> Result<Option<Timestamp>, String> {
     let read_error = |e| format!("failed to read this store's own backups: {e}");
     let mut last_archived = None;
-    for lineage_dir in open_lineage(own_location, "")?.folders("").await.map_err(read_error)? {
-        if layout::line_term(&lineage_dir, None).is_none() {
+    for lineage_dir in open_lineage(own_location, "")?.list_dirs("").await.map_err(read_error)? {
+        if layout::parse_lineage_term(&lineage_dir, None).is_none() {
             continue;
         }
         let bucket = open_lineage(own_location, &lineage_dir)?;
-        let lineage = fetching::fetch_optional(&bucket, LINE, MAX_METADATA_BYTES).await?;
-        let lineage = lineage.and_then(|lineage| serde_json::from_slice::<Line>(&lineage).ok());
+        let lineage = fetching::fetch_optional(&bucket, LINEAGE_FILE, MAX_METADATA_BYTES).await?;
+        let lineage = lineage.and_then(|lineage| serde_json::from_slice::<LineageMetadata>(&lineage).ok());
         if lineage.is_none_or(|lineage| lineage.restored.as_ref() != Some(requested)) {
             continue;
         }
@@ -141,7 +141,7 @@ async fn last_archive_time(own_location: &Mounted, requested: &Restored) -> Resu
             continue;
         }
         let wal_objects = bucket.list("wal/", "").await.map_err(read_error)?;
-        last_archived = wal_objects.iter().map(|object| object.written).max().max(last_archived);
+        last_archived = wal_objects.iter().map(|object| object.last_modified).max().max(last_archived);
     }
     Ok(last_archived)
 }
@@ -157,12 +157,12 @@ mod tests {
                 "fetchSeconds": 1, "replaySeconds": 1, "eraseSeconds": 1, "finishedAt": "2026-11-23T00:00:00Z"}"#,
         )
         .unwrap();
-        let source = |store: &str, target| Restored {
+        let source = |store: &str, target| RestoreOrigin {
             store: store.into(),
-            moment: target,
+            recovery_target: target,
         };
-        let at = |text: &str| Moment::Time(text.parse().unwrap());
-        let latest = source("n/old", Moment::Latest);
+        let at = |text: &str| RecoveryTarget::Time(text.parse().unwrap());
+        let latest = source("n/old", RecoveryTarget::Latest);
         assert!(is_same_restore(&record, Some(latest.clone()), &latest));
         let earlier = source("n/old", at("2026-11-22T08:00:00Z"));
         assert!(!is_same_restore(&record, Some(latest.clone()), &earlier));
@@ -174,6 +174,6 @@ mod tests {
             &source("n/old", at("2026-11-22T10:00:00Z"))
         ));
         assert!(!is_same_restore(&record, None, &earlier));
-        assert!(!is_same_restore(&record, None, &source("n/other", Moment::Latest)));
+        assert!(!is_same_restore(&record, None, &source("n/other", RecoveryTarget::Latest)));
     }
 }

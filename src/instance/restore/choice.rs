@@ -13,11 +13,11 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use jiff::{SignedDuration, Timestamp};
 
 use super::open_lineage;
-use domicile_backup::backups::{self, Done, Moment};
-use domicile_backup::bucket::Bucket;
-use domicile_backup::layout::{self, LINE, Line, Lsn, key_end};
-use domicile_backup::log::Log;
-use domicile_backup::place::Mounted;
+use domicile_backup::backups::{self, BaseBackup, RecoveryTarget};
+use domicile_backup::bucket::BackupBucket;
+use domicile_backup::layout::{self, LINEAGE_FILE, LineageMetadata, Lsn, key_suffix};
+use domicile_backup::log::WalIndex;
+use domicile_backup::place::BackupSecret;
 use domicile_shared::sealing::Keys;
 
 const MAX_METADATA_BYTES: usize = 64 << 10;
@@ -31,12 +31,12 @@ pub struct SelectedBackup {
     /// The lineage's directory in the bucket.
     pub lineage_dir: String,
     /// The lineage's metadata.
-    pub lineage: Line,
+    pub lineage: LineageMetadata,
     /// The lineage's archived WAL.
-    pub wal: Log,
+    pub wal: WalIndex,
     /// The first gap in the WAL after the start of the base backup.
     pub gap: Option<(Lsn, Lsn)>,
-    pub base_backup: Done,
+    pub base_backup: BaseBackup,
     /// The directories of the other lineages of the same database cluster.
     pub related_dirs: Vec<String>,
     /// When the next lineage of the same database cluster started, if that was not after the
@@ -47,17 +47,17 @@ pub struct SelectedBackup {
 /// A lineage with its archived WAL and base backups.
 struct LineageContents {
     dir: String,
-    metadata: Line,
-    wal: Log,
+    metadata: LineageMetadata,
+    wal: WalIndex,
     /// The usable base backups.
-    backups: Vec<Done>,
+    backups: Vec<BaseBackup>,
 }
 
 impl LineageContents {
     /// Returns when the lineage started. Earlier releases did not record this, so fall back to the
     /// object timestamps, unless the bucket is a copy.
     fn started_at(&self, copied: bool) -> Option<Timestamp> {
-        let first_wal_time = || self.wal.begun_at().filter(|_| !copied);
+        let first_wal_time = || self.wal.first_write_time().filter(|_| !copied);
         self.metadata.begun_at.or_else(first_wal_time)
     }
 
@@ -65,7 +65,7 @@ impl LineageContents {
     /// archived before a base backup that needs it completes.
     fn is_copied(&self) -> bool {
         let first_backup = self.backups.iter().map(|backup| backup.finished_at).min();
-        let first_wal = self.wal.begun_at();
+        let first_wal = self.wal.first_write_time();
         first_backup
             .zip(first_wal)
             .is_some_and(|(first_backup, first_wal)| first_backup.checked_add(MAX_CLOCK_SKEW).is_ok_and(|latest| first_wal > latest))
@@ -79,33 +79,33 @@ impl LineageContents {
 /// Fails if the bucket cannot be read, if no backup reaches the target, or if the backups belong to
 /// several stores and the choice is ambiguous.
 pub async fn select_backup(
-    mounted: &Mounted,
+    mounted: &BackupSecret,
     keys: &Keys,
-    target: Moment,
+    target: RecoveryTarget,
     system_identifier: Option<&str>,
 ) -> Result<SelectedBackup, String> {
     let read_error = |e| format!("failed to read the backups: {e}");
-    let key_ids: BTreeSet<String> = keys.public().map(|key| key_end(&key).to_owned()).collect();
+    let key_ids: BTreeSet<String> = keys.public().map(|key| key_suffix(&key).to_owned()).collect();
     // Earlier releases did not record the key.
-    let is_decryptable = |backup: &Done| backup.key.as_ref().is_none_or(|key| key_ids.contains(key));
+    let is_decryptable = |backup: &BaseBackup| backup.key.as_ref().is_none_or(|key| key_ids.contains(key));
     let mut undecryptable = 0;
     let store_bucket = open_lineage(mounted, "")?;
     let mut lineages = Vec::new();
-    for dir in store_bucket.folders("").await.map_err(read_error)? {
-        if layout::line_term(&dir, None).is_none() {
+    for dir in store_bucket.list_dirs("").await.map_err(read_error)? {
+        if layout::parse_lineage_term(&dir, None).is_none() {
             continue;
         }
         let bucket = open_lineage(mounted, &dir)?;
-        let Some(metadata) = bucket.get(LINE, MAX_METADATA_BYTES).await.map_err(read_error)? else {
+        let Some(metadata) = bucket.get(LINEAGE_FILE, MAX_METADATA_BYTES).await.map_err(read_error)? else {
             continue;
         };
-        let metadata: Line = serde_json::from_slice(&metadata)
-            .map_err(|e| format!("failed to parse {dir}{LINE}: {e}"))?;
+        let metadata: LineageMetadata = serde_json::from_slice(&metadata)
+            .map_err(|e| format!("failed to parse {dir}{LINEAGE_FILE}: {e}"))?;
         if system_identifier.is_some_and(|identifier| identifier != metadata.system_identifier) {
             continue;
         }
         let wal = bucket.list("wal/", "").await.map_err(read_error)?;
-        let wal = Log::new(&wal, metadata.segment_bytes);
+        let wal = WalIndex::new(&wal, metadata.segment_bytes);
         let mut backups = list_completed_backups(&bucket).await?;
         backups.retain(|backup| has_required_wal(backup, &wal));
         let usable_count = backups.len();
@@ -118,7 +118,7 @@ pub async fn select_backup(
             backups,
         });
     }
-    if target == Moment::Latest
+    if target == RecoveryTarget::Latest
         && let Some(message) = describe_ambiguity(&lineages)
     {
         return Err(message);
@@ -130,7 +130,7 @@ pub async fn select_backup(
             None if undecryptable > 0 => "no base backup can be decrypted".to_owned(),
             None => format!(
                 "no completed base backup was found in {}; check spec.restore.store and spec.restore.locationRef",
-                mounted.place.folder
+                mounted.destination.folder
             ),
             Some(earliest) => format!(
                 "no base backup completed before the recovery target; the earliest restorable time is {earliest}"
@@ -141,7 +141,7 @@ pub async fn select_backup(
             _ => format!(
                 "{reason}. {undecryptable} base backup(s) in {} are encrypted with keys that were not provided; restore with all keys of the \
                  source store's Secret STORE-backup-keys",
-                mounted.place.folder
+                mounted.destination.folder
             ),
         });
     };
@@ -154,7 +154,7 @@ pub async fn select_backup(
         related_dirs: lineages.into_iter().map(|other| other.dir).collect(),
         superseded_at,
         lineage_dir: lineage.dir,
-        gap: lineage.wal.gap(backup.start),
+        gap: lineage.wal.first_gap(backup.start),
         lineage: lineage.metadata,
         wal: lineage.wal,
         base_backup: backup,
@@ -202,11 +202,11 @@ fn describe_ambiguity(lineages: &[LineageContents]) -> Option<String> {
 
 /// Returns when the lineage after `chosen` started, if that was not after `target`. Only that
 /// lineage's own base backups could reach the target, and it had none yet.
-fn next_lineage_start(chosen: &LineageContents, others: &[LineageContents], target: Moment) -> Option<Timestamp> {
+fn next_lineage_start(chosen: &LineageContents, others: &[LineageContents], target: RecoveryTarget) -> Option<Timestamp> {
     let target = match target {
-        Moment::Latest => Timestamp::MAX,
-        Moment::Time(at) => at,
-        Moment::Position(_) => return None,
+        RecoveryTarget::Latest => Timestamp::MAX,
+        RecoveryTarget::Time(at) => at,
+        RecoveryTarget::Position(_) => return None,
     };
     let copied = chosen.is_copied() || others.iter().any(LineageContents::is_copied);
     let chosen_start = chosen.started_at(copied)?;
@@ -215,13 +215,13 @@ fn next_lineage_start(chosen: &LineageContents, others: &[LineageContents], targ
 }
 
 /// Returns the completed base backups of a lineage.
-pub async fn list_completed_backups(bucket: &Bucket) -> Result<Vec<Done>, String> {
+pub async fn list_completed_backups(bucket: &BackupBucket) -> Result<Vec<BaseBackup>, String> {
     let objects = bucket.list("base/", "").await;
     let objects = objects.map_err(|e| format!("failed to read the backups: {e}"))?;
     let marker_names = objects
         .into_iter()
         .map(|object| object.name)
-        .filter(|name| name.ends_with(&format!("/{}", layout::DONE)));
+        .filter(|name| name.ends_with(&format!("/{}", layout::BACKUP_METADATA_FILE)));
     let fetches = futures::stream::iter(marker_names).map(|name| async move {
         let bytes = super::fetching::fetch(bucket, &name, MAX_METADATA_BYTES).await?;
         serde_json::from_slice(&bytes).map_err(|e| format!("failed to parse {name}: {e}"))
@@ -230,19 +230,19 @@ pub async fn list_completed_backups(bucket: &Bucket) -> Result<Vec<Done>, String
 }
 
 /// Returns whether the archive has all WAL that `backup` needs to become consistent.
-fn has_required_wal(backup: &Done, wal: &Log) -> bool {
+fn has_required_wal(backup: &BaseBackup, wal: &WalIndex) -> bool {
     let reached = wal.end().is_some_and(|(end, _)| end >= backup.end);
-    reached && wal.gap(backup.start).is_none_or(|(from, _)| from >= backup.end)
+    reached && wal.first_gap(backup.start).is_none_or(|(from, _)| from >= backup.end)
 }
 
 /// Returns the index of the lineage that reaches `target`, and the base backup to use in it.
-fn choose_lineage(lineages: &[LineageContents], target: Moment) -> Option<(usize, &Done)> {
+fn choose_lineage(lineages: &[LineageContents], target: RecoveryTarget) -> Option<(usize, &BaseBackup)> {
     let candidates = lineages.iter().enumerate().filter_map(|(index, lineage)| {
-        let backup = backups::choose(&lineage.backups, target)?;
+        let backup = backups::select_base_backup(&lineage.backups, target)?;
         let (end, _) = lineage.wal.end()?;
         let reaches = match target {
-            Moment::Latest | Moment::Time(_) => true,
-            Moment::Position(target_lsn) => end >= target_lsn,
+            RecoveryTarget::Latest | RecoveryTarget::Time(_) => true,
+            RecoveryTarget::Position(target_lsn) => end >= target_lsn,
         };
         // Lineages are consecutive, so prefer the latest that had started by then. Do not rank by
         // object timestamps, which change when the bucket is copied.
@@ -257,7 +257,7 @@ fn choose_lineage(lineages: &[LineageContents], target: Moment) -> Option<(usize
 mod tests {
     use super::*;
     use domicile_backup::bucket::BucketObject;
-    use domicile_backup::layout::{LogObject, segment_name};
+    use domicile_backup::layout::{WalObject, segment_name};
 
     const SEGMENT_BYTES: u64 = 1 << 20;
 
@@ -267,18 +267,18 @@ mod tests {
 
     /// Builds an archive of `segments`, with the timestamp that `written` returns for each segment
     /// number.
-    fn wal_archive(segments: std::ops::Range<u64>, written: impl Fn(i64) -> Timestamp) -> Log {
+    fn wal_archive(segments: std::ops::Range<u64>, written: impl Fn(i64) -> Timestamp) -> WalIndex {
         let objects = segments.map(|number| BucketObject {
-            name: LogObject {
+            name: WalObject {
                 term: 1,
                 file: segment_name(1, number, SEGMENT_BYTES),
-                upto: None,
+                partial_len: None,
             }
             .name(),
             bytes: 1,
-            written: written(i64::try_from(number).unwrap()),
+            last_modified: written(i64::try_from(number).unwrap()),
         });
-        Log::new(&objects.collect::<Vec<_>>(), SEGMENT_BYTES)
+        WalIndex::new(&objects.collect::<Vec<_>>(), SEGMENT_BYTES)
     }
 
     /// Builds a lineage whose segments have their number as timestamp, with one base backup in the
@@ -288,15 +288,15 @@ mod tests {
         let first = at(i64::try_from(segments.start).unwrap());
         LineageContents {
             dir: String::new(),
-            metadata: Line {
+            metadata: LineageMetadata {
                 system_identifier: "7".into(),
                 segment_bytes: SEGMENT_BYTES,
                 postgres: 17,
                 database: "app".into(),
-                ..Line::default()
+                ..LineageMetadata::default()
             },
             wal: wal_archive(segments, at),
-            backups: vec![Done {
+            backups: vec![BaseBackup {
                 id: first.to_string(),
                 begun_at: first,
                 finished_at: first,
@@ -318,12 +318,12 @@ mod tests {
         second.backups[0].finished_at = at(30);
         let lineages = [test_lineage(1..20), second];
         let chosen = |target| choose_lineage(&lineages, target).map(|(index, _)| index);
-        assert_eq!(chosen(Moment::Latest), Some(1));
-        assert_eq!(chosen(Moment::Time(at(29))), Some(0));
-        assert_eq!(chosen(Moment::Time(at(31))), Some(1));
-        assert_eq!(chosen(Moment::Time(at(0))), None);
-        assert_eq!(chosen(Moment::Position(3 * SEGMENT_BYTES)), Some(0));
-        assert_eq!(chosen(Moment::Position(30 * SEGMENT_BYTES)), Some(1));
+        assert_eq!(chosen(RecoveryTarget::Latest), Some(1));
+        assert_eq!(chosen(RecoveryTarget::Time(at(29))), Some(0));
+        assert_eq!(chosen(RecoveryTarget::Time(at(31))), Some(1));
+        assert_eq!(chosen(RecoveryTarget::Time(at(0))), None);
+        assert_eq!(chosen(RecoveryTarget::Position(3 * SEGMENT_BYTES)), Some(0));
+        assert_eq!(chosen(RecoveryTarget::Position(30 * SEGMENT_BYTES)), Some(1));
     }
 
     #[test]
@@ -348,9 +348,9 @@ mod tests {
             lineage
         };
         let lineages = [copied(1..20, 9), copied(30..40, 8)];
-        let chosen = choose_lineage(&lineages, Moment::Latest).map(|(at, _)| at);
+        let chosen = choose_lineage(&lineages, RecoveryTarget::Latest).map(|(at, _)| at);
         assert_eq!(chosen, Some(1));
-        let superseded = |second| next_lineage_start(&lineages[0], &lineages[1..], Moment::Time(at(second)));
+        let superseded = |second| next_lineage_start(&lineages[0], &lineages[1..], RecoveryTarget::Time(at(second)));
         assert_eq!((superseded(25), superseded(35)), (None, Some(at(30))));
         let [old, mut new] = lineages;
         new.metadata.system_identifier = "8".into();
@@ -361,10 +361,10 @@ mod tests {
     #[test]
     fn detects_target_in_next_lineage() {
         let (old, next) = (test_lineage(1..20), [test_lineage(30..40)]);
-        let superseded = |second| next_lineage_start(&old, &next, Moment::Time(at(second)));
+        let superseded = |second| next_lineage_start(&old, &next, RecoveryTarget::Time(at(second)));
         assert_eq!(superseded(25), None, "nothing was committed since");
         assert_eq!(superseded(35), Some(at(30)));
-        let latest = next_lineage_start(&old, &next, Moment::Latest);
+        let latest = next_lineage_start(&old, &next, RecoveryTarget::Latest);
         assert_eq!(latest, Some(at(30)));
     }
 
@@ -374,6 +374,6 @@ mod tests {
         assert!(has_required_wal(&complete.backups[0], &complete.wal));
         let later = test_lineage(3..9);
         assert!(!has_required_wal(&complete.backups[0], &later.wal));
-        assert!(!has_required_wal(&later.backups[0], &Log::default()));
+        assert!(!has_required_wal(&later.backups[0], &WalIndex::default()));
     }
 }

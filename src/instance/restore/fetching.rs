@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use domicile_backup::bucket::Bucket;
+use domicile_backup::bucket::BackupBucket;
 
 const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
 /// The backoff doubles until it exceeds this. The restore attempt then fails, and the next attempt
@@ -12,7 +12,7 @@ const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
 /// Like [`fetch_optional`], but fails if the object does not exist.
-pub async fn fetch(bucket: &Bucket, name: &str, max_bytes: usize) -> Result<Vec<u8>, String> {
+pub async fn fetch(bucket: &BackupBucket, name: &str, max_bytes: usize) -> Result<Vec<u8>, String> {
     let content = fetch_optional(bucket, name, max_bytes).await?;
     content.ok_or_else(|| {
         format!(
@@ -23,7 +23,7 @@ pub async fn fetch(bucket: &Bucket, name: &str, max_bytes: usize) -> Result<Vec<
 
 /// Downloads an object, or returns `None` if it does not exist. Fails once the retries are
 /// exhausted.
-pub async fn fetch_optional(bucket: &Bucket, name: &str, max_bytes: usize) -> Result<Option<Vec<u8>>, String> {
+pub async fn fetch_optional(bucket: &BackupBucket, name: &str, max_bytes: usize) -> Result<Option<Vec<u8>>, String> {
     let mut backoff = INITIAL_BACKOFF;
     loop {
         match bucket.get(name, max_bytes).await {

@@ -30,10 +30,10 @@ use crate::postgres::session::{LocalConnection, redact_error};
 use crate::workflows::access;
 use domicile_api::names::POSTGRES_PORT;
 use domicile_api::rights_targets::TableErasure;
-use domicile_backup::erased::{Erased, Row, Rows, UNWRITTEN, WRITTEN, WrittenUpTo, missing};
-use domicile_backup::layout::erased_number;
-use domicile_backup::order::Order;
-use domicile_backup::place::Mounted;
+use domicile_backup::erased::{Erased, JournalRow, JournalBatch, UNARCHIVED_ROWS_FILE, WATERMARK_FILE, JournalWatermark, first_missing_object};
+use domicile_backup::layout::parse_journal_number;
+use domicile_backup::order::RestoreRequest;
+use domicile_backup::place::BackupSecret;
 use domicile_erasure::tenants::expand;
 use domicile_erasure::{Connector, Limits, PostgreSql, Presence, Socket, Subject};
 use domicile_ledger::failure::Failure;
@@ -61,7 +61,7 @@ pub struct ErasureReplay<'a> {
     /// The keys that decrypt the journal.
     pub keys: &'a Keys,
     /// The restore request, with the user's declarations of renamed, absent and unrelated tables.
-    pub request: &'a Order,
+    pub request: &'a RestoreRequest,
     /// Whether this is a restore test. Its data is discarded, its recovery target is random, and
     /// the user has not declared which tables existed then.
     pub is_restore_test: bool,
@@ -85,18 +85,18 @@ pub struct ErasureJournal {
     object_numbers: BTreeSet<u64>,
     /// The number up to which all objects must exist, if known.
     last_number: Option<u64>,
-    rows: Vec<Row>,
+    rows: Vec<JournalRow>,
 }
 
 /// Reads the journal entries that the source store has not uploaded, for example because its
 /// backups were disabled. The operator obtains them from the source store.
 pub fn read_unarchived_entries(dir: &Path) -> Result<Option<ErasureJournal>, String> {
-    let content = read_bounded(&dir.join(UNWRITTEN), 1 << 20);
-    let Some(rows) = content.map_err(|e| format!("failed to read {UNWRITTEN}: {e}"))? else {
+    let content = read_bounded(&dir.join(UNARCHIVED_ROWS_FILE), 1 << 20);
+    let Some(rows) = content.map_err(|e| format!("failed to read {UNARCHIVED_ROWS_FILE}: {e}"))? else {
         return Ok(None);
     };
-    let rows: Rows =
-        serde_json::from_slice(&rows).map_err(|_| format!("failed to parse {UNWRITTEN}"))?;
+    let rows: JournalBatch =
+        serde_json::from_slice(&rows).map_err(|_| format!("failed to parse {UNARCHIVED_ROWS_FILE}"))?;
     Ok(Some(ErasureJournal {
         is_restored_lineage: false,
         object_numbers: BTreeSet::new(),
@@ -106,7 +106,7 @@ pub fn read_unarchived_entries(dir: &Path) -> Result<Option<ErasureJournal>, Str
 }
 
 /// Reads the journals of all lineages of the restored database cluster.
-pub async fn read_journals(mounted: &Mounted, selected: &SelectedBackup) -> Result<Vec<ErasureJournal>, String> {
+pub async fn read_journals(mounted: &BackupSecret, selected: &SelectedBackup) -> Result<Vec<ErasureJournal>, String> {
     let is_restored_lineage = std::iter::once((true, &selected.lineage_dir));
     let lineages = is_restored_lineage.chain(selected.related_dirs.iter().map(|dir| (false, dir)));
     // The restored database already has the entries from before the backup started, or has expired
@@ -118,30 +118,30 @@ pub async fn read_journals(mounted: &Mounted, selected: &SelectedBackup) -> Resu
         let bucket = open_lineage(mounted, dir)?;
         // Read the watermark first, because a running store uploads an object before it updates the
         // watermark.
-        let watermark = fetch_optional(&bucket, WRITTEN, MAX_WATERMARK_BYTES).await?;
-        let watermark: Option<WrittenUpTo> = watermark
+        let watermark = fetch_optional(&bucket, WATERMARK_FILE, MAX_WATERMARK_BYTES).await?;
+        let watermark: Option<JournalWatermark> = watermark
             .map(|watermark| serde_json::from_slice(&watermark))
             .transpose()
-            .map_err(|e| format!("failed to parse {dir}{WRITTEN}: {e}"))?;
+            .map_err(|e| format!("failed to parse {dir}{WATERMARK_FILE}: {e}"))?;
         // The objects up to an older watermark may have expired.
         let recent_watermark = watermark.filter(|watermark| watermark.at >= since);
         let objects = bucket.list("erased/", "").await;
         let objects = objects
             .map_err(|e| format!("failed to list the erasure journal in the bucket: {e}"))?;
-        let object_numbers = objects.iter().filter_map(|o| erased_number(&o.name));
+        let object_numbers = objects.iter().filter_map(|o| parse_journal_number(&o.name));
         let object_numbers = object_numbers.collect();
         let names = objects
             .into_iter()
-            .filter(|object| object.written >= since && erased_number(&object.name).is_some())
+            .filter(|object| object.last_modified >= since && parse_journal_number(&object.name).is_some())
             .map(|object| object.name);
         let bucket = &bucket;
         let rows = futures::stream::iter(names).map(|name| async move {
             let bytes = fetch(bucket, &name, MAX_JOURNAL_OBJECT_BYTES).await?;
-            let rows: Rows = serde_json::from_slice(&bytes)
+            let rows: JournalBatch = serde_json::from_slice(&bytes)
                 .map_err(|_| format!("failed to parse erasure journal object {name}"))?;
             Ok::<_, String>(rows.rows)
         });
-        let rows: Vec<Vec<Row>> = rows.buffered(FETCH_CONCURRENCY).try_collect().await?;
+        let rows: Vec<Vec<JournalRow>> = rows.buffered(FETCH_CONCURRENCY).try_collect().await?;
         journals.push(ErasureJournal {
             is_restored_lineage,
             object_numbers,
@@ -176,7 +176,7 @@ impl ErasureReplay<'_> {
             let first = journal.object_numbers.first().copied().or(journal.last_number);
             let first = first.map_or(0, |first| first.saturating_sub(1));
             let applied = if journal.is_restored_lineage { last_applied } else { first };
-            if let Some(number) = missing(&journal.object_numbers, applied, journal.last_number) {
+            if let Some(number) = first_missing_object(&journal.object_numbers, applied, journal.last_number) {
                 return Err(format!(
                     "erasure journal object {number} is missing from the bucket, so the list of data subjects to erase is incomplete; \
                      restore it from an object version or a copy of the bucket"

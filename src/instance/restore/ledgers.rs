@@ -18,9 +18,9 @@ use crate::postgres::programs;
 use crate::postgres::session::{LocalConnection, redact_error};
 use crate::postgres::volume::OLD_DATA_DIR;
 use domicile_api::names::{POSTGRES_PORT, SUPERUSER, rights};
-use domicile_backup::backups::Moment;
-use domicile_backup::layout::WORKFLOWS;
-use domicile_backup::place::Mounted;
+use domicile_backup::backups::RecoveryTarget;
+use domicile_backup::layout::WORKFLOWS_MARKER_FILE;
+use domicile_backup::place::BackupSecret;
 use domicile_ledger::record::note_restore;
 use domicile_ledger::roles;
 
@@ -28,9 +28,9 @@ const LIST_LEDGERS_SQL: &str =
     "SELECT datname::text FROM pg_database WHERE datname LIKE 'rights-%' ORDER BY 1";
 
 /// Returns whether the source store ever had ledgers, even if only after the recovery target.
-pub async fn source_had_ledgers(mounted: &Mounted, selected: &SelectedBackup) -> Result<bool, String> {
+pub async fn source_had_ledgers(mounted: &BackupSecret, selected: &SelectedBackup) -> Result<bool, String> {
     for dir in std::iter::once(&selected.lineage_dir).chain(&selected.related_dirs) {
-        let marker = open_lineage(mounted, dir)?.get(WORKFLOWS, 1 << 10).await;
+        let marker = open_lineage(mounted, dir)?.get(WORKFLOWS_MARKER_FILE, 1 << 10).await;
         if marker
             .map_err(|e| format!("failed to read the backups: {e}"))?
             .is_some()
@@ -72,9 +72,9 @@ pub async fn replace_with_latest(
     );
     // Ignore the lineages of a later store with the same name.
     let system_identifier = Some(selected.lineage.system_identifier.as_str());
-    let latest = choice::select_backup(context.mounted, context.keys, Moment::Latest, system_identifier).await?;
+    let latest = choice::select_backup(context.mounted, context.keys, RecoveryTarget::Latest, system_identifier).await?;
     let dir = context.volume.root().join(OLD_DATA_DIR);
-    let temporary = context.restore_into(&latest, Moment::Latest, &dir, "ledgers").await;
+    let temporary = context.restore_into(&latest, RecoveryTarget::Latest, &dir, "ledgers").await;
     let (mut temporary, _) = temporary.map_err(|reason| {
         format!("failed to restore the temporary second copy of the database, from which the latest state of privacy requests is \
             recovered: {reason}")

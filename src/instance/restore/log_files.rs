@@ -17,10 +17,10 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
 use super::fetching::{fetch, fetch_optional};
-use domicile_backup::bucket::Bucket;
-use domicile_backup::layout::{LogObject, segment, segment_name};
-use domicile_backup::log::Log;
-use domicile_backup::pack::unpack;
+use domicile_backup::bucket::BackupBucket;
+use domicile_backup::layout::{WalObject, parse_segment_name, segment_name};
+use domicile_backup::log::WalIndex;
+use domicile_backup::pack::decrypt_and_decompress;
 use domicile_shared::sealing::Keys;
 
 /// Number of segments to prefetch into memory, at 4 MiB each.
@@ -37,9 +37,9 @@ const EXIT_FATAL: u8 = 255;
 #[derive(Clone)]
 pub struct WalSource {
     /// The bucket, scoped to the lineage's directory.
-    pub bucket: Arc<Bucket>,
+    pub bucket: Arc<BackupBucket>,
     /// The lineage's archived WAL files.
-    pub wal: Log,
+    pub wal: WalIndex,
     pub segment_bytes: u64,
     /// The keys that decrypt the files.
     pub keys: Arc<Keys>,
@@ -148,7 +148,7 @@ impl ServerTask {
         };
         let task = self.prefetched.remove(file);
         let task = task.unwrap_or_else(|| self.spawn_fetch(file, &object));
-        let position = segment(file, self.source.segment_bytes);
+        let position = parse_segment_name(file, self.source.segment_bytes);
         if let Some((_, number)) = position {
             self.prefetch_after(number);
         }
@@ -159,12 +159,12 @@ impl ServerTask {
         Ok(true)
     }
 
-    fn spawn_fetch(&self, file: &str, object: &LogObject) -> FetchTask {
+    fn spawn_fetch(&self, file: &str, object: &WalObject) -> FetchTask {
         let (bucket, keys) = (self.source.bucket.clone(), self.source.keys.clone());
         let (permits, object) = (self.fetch_permits.clone(), object.clone());
         let segment_bytes = self.source.segment_bytes;
         // Files other than segments are timeline histories, which have no fixed size.
-        let expected_size = segment(file, segment_bytes).map(|_| segment_bytes);
+        let expected_size = parse_segment_name(file, segment_bytes).map(|_| segment_bytes);
         let download = async move {
             let _permit = permits.acquire_owned().await.map_err(|e| e.to_string())?;
             let max_bytes = usize::try_from(segment_bytes).unwrap_or(usize::MAX);
@@ -192,9 +192,9 @@ impl ServerTask {
         let segment_bytes = self.source.segment_bytes;
         let last = number + PREFETCH_SEGMENTS;
         self.prefetched.retain(|file, _| {
-            segment(file, segment_bytes).is_some_and(|(_, n)| (number..=last).contains(&n))
+            parse_segment_name(file, segment_bytes).is_some_and(|(_, n)| (number..=last).contains(&n))
         });
-        let latest_timeline = self.source.wal.timeline().unwrap_or(1);
+        let latest_timeline = self.source.wal.latest_timeline().unwrap_or(1);
         for next in number + 1..=last {
             for timeline in 1..=latest_timeline {
                 let file = segment_name(timeline, next, segment_bytes);
@@ -211,10 +211,10 @@ impl ServerTask {
 }
 
 /// Returns the object that now holds the same WAL file as `replaced`.
-async fn find_current_object(bucket: &Bucket, replaced: &LogObject, segment_bytes: u64) -> Result<LogObject, String> {
+async fn find_current_object(bucket: &BackupBucket, replaced: &WalObject, segment_bytes: u64) -> Result<WalObject, String> {
     let objects = bucket.list("wal/", "").await;
     let objects = objects.map_err(|e| format!("failed to list the WAL archive: {e}"))?;
-    let found = Log::new(&objects, segment_bytes).find(&replaced.file).cloned();
+    let found = WalIndex::new(&objects, segment_bytes).find(&replaced.file).cloned();
     Ok(found.unwrap_or_else(|| replaced.clone()))
 }
 
@@ -223,15 +223,15 @@ async fn find_current_object(bucket: &Bucket, replaced: &LogObject, segment_byte
 fn decode_wal_file(
     keys: &Keys,
     ciphertext: &[u8],
-    object: &LogObject,
+    object: &WalObject,
     segment_bytes: Option<u64>,
 ) -> Result<Vec<u8>, String> {
     let name = object.name();
     let max_bytes = usize::try_from(segment_bytes.unwrap_or(1 << 20)).unwrap_or(usize::MAX);
     let mut plaintext =
-        unpack(keys, ciphertext, max_bytes).map_err(|reason| format!("archived WAL file {name} {reason}"))?;
+        decrypt_and_decompress(keys, ciphertext, max_bytes).map_err(|reason| format!("archived WAL file {name} {reason}"))?;
     if segment_bytes.is_some() && plaintext.len() != max_bytes {
-        if object.upto.is_none() {
+        if object.partial_len.is_none() {
             return Err(format!(
                 "archived WAL file {name} is shorter than a WAL segment"
             ));

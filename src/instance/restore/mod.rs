@@ -46,11 +46,11 @@ use crate::postgres::volume::{self, Volume};
 use crate::postgres::{programs, reaper};
 use domicile_api::names::{POSTGRES_PORT, paths};
 use domicile_api::store_backup::RestoreRecord;
-use domicile_backup::backups::Moment;
-use domicile_backup::bucket::Bucket;
-use domicile_backup::layout::{Line, Lsn, show_lsn};
-use domicile_backup::order::{ORDER, Order};
-use domicile_backup::place::Mounted;
+use domicile_backup::backups::RecoveryTarget;
+use domicile_backup::bucket::BackupBucket;
+use domicile_backup::layout::{LineageMetadata, Lsn, format_lsn};
+use domicile_backup::order::{RESTORE_REQUEST_FILE, RestoreRequest};
+use domicile_backup::place::BackupSecret;
 use domicile_shared::files::read_bounded;
 use domicile_shared::sealing::Keys;
 
@@ -127,7 +127,7 @@ async fn restore(args: &RestoreArgs, children: &reaper::ChildRegistry) -> Result
     jobs::remove_leftovers(&args.volume).await?;
     let started = Instant::now();
     again::ensure_no_newer_backups(&mounted, &request).await?;
-    let selected = select_restorable_backup(&mounted, &keys, request.moment).await?;
+    let selected = select_restorable_backup(&mounted, &keys, request.recovery_target).await?;
     check_database_matches(&selected.lineage, &request)?;
     let major = selected.lineage.postgres;
     let programs = programs::find(args.bin.as_deref(), Some(major), children).await?;
@@ -152,7 +152,7 @@ async fn restore(args: &RestoreArgs, children: &reaper::ChildRegistry) -> Result
         keys: &keys,
     };
     let (mut server, fetch_time) = context
-        .restore_into(&selected, request.moment, &volume.staging_dir(), "restore")
+        .restore_into(&selected, request.recovery_target, &volume.staging_dir(), "restore")
         .await?;
     let recovery_time = started.elapsed();
     check_owner_exists(&server, &request).await?;
@@ -173,7 +173,7 @@ async fn restore(args: &RestoreArgs, children: &reaper::ChildRegistry) -> Result
         skipped_rules = summary.skipped_rules.len(),
         "replayed the erasures made since the backup"
     );
-    let is_latest = request.moment == Moment::Latest;
+    let is_latest = request.recovery_target == RecoveryTarget::Latest;
     if !is_latest && !args.drill && ledgers::source_had_ledgers(&mounted, &selected).await? {
         ledgers::replace_with_latest(&context, &selected, &server).await?;
     }
@@ -217,11 +217,11 @@ async fn restore(args: &RestoreArgs, children: &reaper::ChildRegistry) -> Result
 ///
 /// A restore to the latest commit fails if the WAL archive has a gap or a newer lineage has no base
 /// backup, because it would silently lose the later commits.
-async fn select_restorable_backup(mounted: &Mounted, keys: &Keys, target: Moment) -> Result<SelectedBackup, String> {
+async fn select_restorable_backup(mounted: &BackupSecret, keys: &Keys, target: RecoveryTarget) -> Result<SelectedBackup, String> {
     let started = Instant::now();
     loop {
         let selected = choice::select_backup(mounted, keys, target, None).await?;
-        if target == Moment::Latest
+        if target == RecoveryTarget::Latest
             && let Some(at) = selected.superseded_at
         {
             return Err(format!(
@@ -230,7 +230,7 @@ async fn select_restorable_backup(mounted: &Mounted, keys: &Keys, target: Moment
                  time before {at}"
             ));
         }
-        let Some((from, to)) = selected.gap.filter(|_| target == Moment::Latest) else {
+        let Some((from, to)) = selected.gap.filter(|_| target == RecoveryTarget::Latest) else {
             return Ok(selected);
         };
         // A running store uploads several segments concurrently, so the gap may be temporary.
@@ -238,10 +238,10 @@ async fn select_restorable_backup(mounted: &Mounted, keys: &Keys, target: Moment
             tokio::time::sleep(WAL_GAP_POLL_INTERVAL).await;
             continue;
         }
-        let gap_time = selected.wal.written_before(from);
+        let gap_time = selected.wal.last_write_time_before(from);
         let gap_time = gap_time.map(|at| at.strftime(" (approximately %Y-%m-%d %H:%M:%S UTC)"));
         let gap_time = gap_time.map_or_else(String::new, |gap_time| gap_time.to_string());
-        let (from, to) = (show_lsn(from), show_lsn(to));
+        let (from, to) = (format_lsn(from), format_lsn(to));
         return Err(format!(
             "the WAL archive has a gap from {from} to {to}, so commits after the start of the gap cannot be recovered; restore the \
              missing objects from object versions or a copy of the bucket. To discard those commits instead, set spec.restore.to to \
@@ -251,7 +251,7 @@ async fn select_restorable_backup(mounted: &Mounted, keys: &Keys, target: Moment
 }
 
 /// Verifies that the new store's database name and owner match the backup's metadata.
-fn check_database_matches(lineage: &Line, request: &Order) -> Result<(), String> {
+fn check_database_matches(lineage: &LineageMetadata, request: &RestoreRequest) -> Result<(), String> {
     let owners = lineage.owner.as_ref().zip(request.owner.as_ref());
     if lineage.database == request.database && owners.is_none_or(|(backup_owner, requested_owner)| backup_owner == requested_owner) {
         return Ok(());
@@ -270,7 +270,7 @@ fn check_database_matches(lineage: &Line, request: &Order) -> Result<(), String>
 /// Verifies that the requested owner exists in the restored database cluster, for backups whose
 /// metadata does not record the owner. With a different owner, the tables would not belong to the
 /// application.
-async fn check_owner_exists(server: &RecoveredPostgres, request: &Order) -> Result<(), String> {
+async fn check_owner_exists(server: &RecoveredPostgres, request: &RestoreRequest) -> Result<(), String> {
     let Some(owner) = &request.owner else {
         return Ok(());
     };
@@ -309,7 +309,7 @@ fn sync_and_publish(root: &Path) -> std::io::Result<()> {
 struct RestoreContext<'a> {
     tools: &'a JobContext,
     volume: &'a Volume,
-    mounted: &'a Mounted,
+    mounted: &'a BackupSecret,
     keys: &'a Arc<Keys>,
 }
 
@@ -319,7 +319,7 @@ impl RestoreContext<'_> {
     async fn restore_into(
         &self,
         selected: &SelectedBackup,
-        target: Moment,
+        target: RecoveryTarget,
         pgdata: &Path,
         name: &str,
     ) -> Result<(RecoveredPostgres, Duration), String> {
@@ -343,8 +343,8 @@ impl RestoreContext<'_> {
             return Err(format!(
                 "the recovery target cannot be reached, because the WAL archive has a gap from {} to {}; choose the last commit before \
                  the gap (spec.restore.to.time: {}) or a time after the next base backup",
-                show_lsn(from),
-                show_lsn(to),
+                format_lsn(from),
+                format_lsn(to),
                 server
                     .last_commit
                     .map_or_else(|| "none".to_owned(), |at| at.to_string()),
@@ -381,31 +381,31 @@ impl RestoreContext<'_> {
 
 /// Returns whether `target` lies after the start of a gap in the WAL archive. The last commit
 /// before the gap is a valid target.
-fn is_after_gap(target: Moment, gap_start: Lsn, last_commit: Option<Timestamp>) -> bool {
+fn is_after_gap(target: RecoveryTarget, gap_start: Lsn, last_commit: Option<Timestamp>) -> bool {
     match target {
         // The user has already chosen a recovery target, and this copy only provides the ledgers.
-        Moment::Latest => false,
-        Moment::Time(at) => last_commit.is_none_or(|last| last < at),
-        Moment::Position(at) => at > gap_start,
+        RecoveryTarget::Latest => false,
+        RecoveryTarget::Time(at) => last_commit.is_none_or(|last| last < at),
+        RecoveryTarget::Position(at) => at > gap_start,
     }
 }
 
 /// Opens the bucket, scoped to the lineage directory `dir`.
-fn open_lineage(mounted: &Mounted, dir: &str) -> Result<Bucket, String> {
-    let bucket = Bucket::open(&mounted.place, &mounted.access);
+fn open_lineage(mounted: &BackupSecret, dir: &str) -> Result<BackupBucket, String> {
+    let bucket = BackupBucket::open(&mounted.destination, &mounted.credentials);
     let bucket = bucket.map_err(|e| format!("failed to open the bucket: {e}"))?;
-    Ok(bucket.within(dir))
+    Ok(bucket.with_subdir(dir))
 }
 
-fn read_request(dir: &Path) -> Result<(Mounted, Order), String> {
-    let mounted = Mounted::read(dir)?
+fn read_request(dir: &Path) -> Result<(BackupSecret, RestoreRequest), String> {
+    let mounted = BackupSecret::read(dir)?
         .ok_or("the mounted restore Secret does not specify a backup location")?;
-    let request = read_bounded(&dir.join(ORDER), 1 << 20);
-    let request = request.map_err(|e| format!("failed to read {ORDER}: {e}"))?;
+    let request = read_bounded(&dir.join(RESTORE_REQUEST_FILE), 1 << 20);
+    let request = request.map_err(|e| format!("failed to read {RESTORE_REQUEST_FILE}: {e}"))?;
     let request =
-        request.ok_or_else(|| format!("{ORDER} is missing from the mounted restore Secret"))?;
+        request.ok_or_else(|| format!("{RESTORE_REQUEST_FILE} is missing from the mounted restore Secret"))?;
     let request =
-        serde_json::from_slice(&request).map_err(|e| format!("failed to parse {ORDER}: {e}"))?;
+        serde_json::from_slice(&request).map_err(|e| format!("failed to parse {RESTORE_REQUEST_FILE}: {e}"))?;
     Ok((mounted, request))
 }
 

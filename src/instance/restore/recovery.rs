@@ -24,8 +24,8 @@ use crate::postgres::postmaster::{self, Postmaster, RunMode, ShutdownMode};
 use crate::postgres::session::LocalConnection;
 use crate::postgres::{programs, settings};
 use domicile_api::names::{POSTGRES_PORT, SUPERUSER};
-use domicile_backup::backups::Moment;
-use domicile_backup::layout::show_lsn;
+use domicile_backup::backups::RecoveryTarget;
+use domicile_backup::layout::format_lsn;
 use domicile_shared::{files, tls};
 
 /// Interval between checks whether recovery has finished.
@@ -61,7 +61,7 @@ pub async fn recover(
     pgdata: &Path,
     run_dir: &Path,
     source: WalSource,
-    recovery_target: Moment,
+    recovery_target: RecoveryTarget,
 ) -> Result<RecoveredPostgres, String> {
     Box::pin(run_recovery(tools, pgdata, run_dir, source, recovery_target))
         .await
@@ -73,7 +73,7 @@ async fn run_recovery(
     pgdata: &Path,
     run_dir: &Path,
     source: WalSource,
-    recovery_target: Moment,
+    recovery_target: RecoveryTarget,
 ) -> anyhow::Result<RecoveredPostgres> {
     tls::make_private(&run_dir.join("conf"))?;
     let saved_auto_conf = files::read_bounded(&pgdata.join(AUTO_CONF_FILE), 1 << 20)?;
@@ -87,7 +87,7 @@ async fn run_recovery(
     }
     // Name the timeline explicitly: PostgreSQL's search for the latest one stops at the first
     // history file that the bucket lacks.
-    let timeline = source.wal.timeline();
+    let timeline = source.wal.latest_timeline();
     let wal_server = WalServer::serve(source, run_dir, pgdata)?;
     let minimum_settings = programs::control_settings(&tools.binaries, pgdata, &tools.children).await;
     let minimum_settings = minimum_settings.map_err(anyhow::Error::msg)?;
@@ -119,7 +119,7 @@ async fn run_recovery(
     Ok(RecoveredPostgres {
         run_dir: run_dir.to_owned(),
         last_commit: replay_status.try_get(0)?,
-        lsn: lsn.unwrap_or_else(|| show_lsn(0)),
+        lsn: lsn.unwrap_or_else(|| format_lsn(0)),
         ended_early,
         postmaster,
         pgdata: pgdata.to_owned(),
@@ -178,7 +178,7 @@ fn render_config(
     run_dir: &Path,
     restore_command: &str,
     timeline: Option<u32>,
-    target: Option<Moment>,
+    target: Option<RecoveryTarget>,
 ) -> String {
     let path = |name: &str| run_dir.join(name).display().to_string();
     let mut parameters = vec![
@@ -195,15 +195,15 @@ fn render_config(
         ),
     ];
     match target {
-        None | Some(Moment::Latest) => {}
-        Some(Moment::Time(at)) => {
+        None | Some(RecoveryTarget::Latest) => {}
+        Some(RecoveryTarget::Time(at)) => {
             // Use a numeric offset, because time zone names are not loaded yet when PostgreSQL
             // parses this setting.
             let at = at.strftime("%Y-%m-%d %H:%M:%S%.6f+00");
             parameters.push(("recovery_target_time", at.to_string()));
         }
-        Some(Moment::Position(at)) => {
-            parameters.push(("recovery_target_lsn", show_lsn(at)));
+        Some(RecoveryTarget::Position(at)) => {
+            parameters.push(("recovery_target_lsn", format_lsn(at)));
             // Replay the records before this LSN, but not one that starts at it.
             parameters.push(("recovery_target_inclusive", "off".to_owned()));
         }

@@ -5,7 +5,7 @@
 
 use super::schema::RestoredTables;
 use domicile_api::schema_pattern::{SchemaPattern, qualify};
-use domicile_backup::order::Order;
+use domicile_backup::order::RestoreRequest;
 use domicile_erasure::tenants::SchemaTables;
 
 /// Groups the backup's tables by schema. Views store no rows, so they do not make a schema a
@@ -22,7 +22,7 @@ pub fn group_by_schema(tables: &RestoredTables) -> SchemaTables {
 }
 
 /// Adds each tenant's name for the patterns in `absentTables` and `unrelated`.
-pub fn expand_request(request: &Order, schemas: &SchemaTables) -> Order {
+pub fn expand_request(request: &RestoreRequest, schemas: &SchemaTables) -> RestoreRequest {
     let expand = |names: &[String]| -> Vec<String> {
         let patterns = names.iter().filter_map(|name| SchemaPattern::split(name));
         let expanded = patterns.flat_map(|(pattern, rest)| {
@@ -31,7 +31,7 @@ pub fn expand_request(request: &Order, schemas: &SchemaTables) -> Order {
         });
         names.iter().cloned().chain(expanded).collect()
     };
-    Order {
+    RestoreRequest {
         absent_tables: expand(&request.absent_tables),
         unrelated: expand(&request.unrelated),
         ..request.clone()

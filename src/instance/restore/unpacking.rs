@@ -13,9 +13,9 @@ use tokio::sync::mpsc;
 use super::fetching::fetch;
 use crate::postgres::jobs::{JobContext, run_tool};
 use crate::postgres::programs;
-use domicile_backup::backups::Done;
-use domicile_backup::bucket::Bucket;
-use domicile_backup::layout::base_piece;
+use domicile_backup::backups::BaseBackup;
+use domicile_backup::bucket::BackupBucket;
+use domicile_backup::layout::base_backup_chunk_path;
 use domicile_shared::sealing::Keys;
 use domicile_shared::tls;
 
@@ -29,8 +29,8 @@ const MANIFEST_FILE: &str = "backup_manifest";
 /// Fails if a chunk is missing or corrupt, or if none of the keys decrypts it.
 pub async fn download_and_extract(
     tools: &JobContext,
-    bucket: &Bucket,
-    backup: &Done,
+    bucket: &BackupBucket,
+    backup: &BaseBackup,
     keys: &Arc<Keys>,
     pgdata: &Path,
 ) -> Result<(), String> {
@@ -45,7 +45,7 @@ pub async fn download_and_extract(
     });
     let id = backup.id.as_str();
     let chunks = futures::stream::iter(0..backup.pieces).map(|number| async move {
-        let name = base_piece(id, number);
+        let name = base_backup_chunk_path(id, number);
         fetch(bucket, &name, MAX_CHUNK_BYTES).await
     });
     let mut chunks = Box::pin(chunks.buffered(FETCH_CONCURRENCY));

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use domicile_api::backup_location::S3Location;
 use domicile_api::conditions::reasons;
 use domicile_api::rights_targets::SecretSource;
-use domicile_backup::place::BucketAccess;
+use domicile_backup::place::BucketCredentials;
 use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, Client, ResourceExt};
 
@@ -19,7 +19,7 @@ use crate::common::policy_use::Problem;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResolvedCredentials {
     /// The access key and optional CA bundle.
-    pub access: BucketAccess,
+    pub access: BucketCredentials,
     /// `UID@resourceVersion` of each source Secret.
     pub versions: Vec<String>,
 }
@@ -58,7 +58,7 @@ fn extract_credentials(
             ))
         })
     };
-    let access = BucketAccess {
+    let access = BucketCredentials {
         key_id: text(&s3.access_key_id_from, "accessKeyIdFrom")?,
         secret: text(&s3.secret_access_key_from, "secretAccessKeyFrom")?,
         ca: match &s3.ca_from {

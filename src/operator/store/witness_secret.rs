@@ -14,7 +14,7 @@ use crate::backup::location::look::s3_folder;
 use crate::backup::store::secret::{SecretFiles, bucket_files};
 use crate::common::context::Context;
 use domicile_api::{PrivacyDataStore, names};
-use domicile_backup::layout::store_folder;
+use domicile_backup::layout::store_dir;
 
 /// Returns the desired content of the Secret, or `None` if the store has no witness bucket.
 ///
@@ -37,7 +37,7 @@ pub async fn desired_content(
     };
     // The directory is shared by all clusters, so it cannot include the store's UID, which differs
     // in each.
-    let location = s3_folder(s3, &store_folder(None, &namespace, &store.name_any()));
+    let location = s3_folder(s3, &store_dir(None, &namespace, &store.name_any()));
     Ok(Some(Ok(bucket_files(&location, &credentials)?)))
 }
 

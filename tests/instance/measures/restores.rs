@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use domicile::backup::backups::Moment;
+use domicile::backup::backups::RecoveryTarget;
 use domicile::backup::layout::parse_lsn;
 use tokio::process::Command;
 
@@ -61,11 +61,11 @@ pub async fn resurrected(restores: usize) -> Figure {
             .sql("SELECT pg_current_wal_insert_lsn()")
             .await
             .unwrap();
-        moments.push((Moment::Position(parse_lsn(&at).unwrap()), round));
+        moments.push((RecoveryTarget::Position(parse_lsn(&at).unwrap()), round));
         moments.push((time(node).await, round));
         erase(node, "customer", &format!("gone-{round}")).await;
     }
-    moments.push((Moment::Latest, ROUNDS - 1));
+    moments.push((RecoveryTarget::Latest, ROUNDS - 1));
     until_archived(nodes[leader].as_ref().unwrap(), &line).await;
 
     let mut found = Vec::new();
@@ -131,7 +131,7 @@ pub async fn lost_seconds(runs: usize) -> Figure {
         tokio::time::sleep(Duration::from_millis(10_000 + 3_700 * run as u64 % 10_000)).await;
         node.kill().await;
         writer.wait().await.unwrap();
-        let (_bed, restored, _) = backups.store(Moment::Latest, &[]).await;
+        let (_bed, restored, _) = backups.store(RecoveryTarget::Latest, &[]).await;
         let back: f64 = restored.app_sql(newest).await.unwrap().parse().unwrap();
         // The volume, which a real disaster would destroy too, shows the last commit.
         node = bed.start(1);

@@ -123,7 +123,7 @@ async fn assert_restores(archive: &[u8]) {
             bucket.put(name, content.clone()).await.unwrap();
         }
     }
-    let order = Backups::order(Moment::Time(text(TARGET_ENTRY).parse().unwrap()));
+    let order = Backups::order(RecoveryTarget::Time(text(TARGET_ENTRY).parse().unwrap()));
     let restored = backups
         .restore_with_key(&bed, &order, &text(KEY_ENTRY))
         .await

@@ -9,9 +9,9 @@ use std::time::Duration;
 use domicile_api::backup_location::S3Location;
 use domicile_api::conditions::reasons;
 use domicile_api::{BackupLocation, Region};
-use domicile_backup::bucket::Bucket;
-use domicile_backup::place::BackupFolder;
-use domicile_backup::whereabouts::{self, Told};
+use domicile_backup::bucket::BackupBucket;
+use domicile_backup::place::BackupDestination;
+use domicile_backup::whereabouts::{self, BucketInspection};
 use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::workflow_file::ObjectStore;
 use kube::ResourceExt;
@@ -28,7 +28,7 @@ const TEST_OBJECT_PREFIX: &str = ".domicile-check-";
 
 /// The inputs for probing the bucket of one `BackupLocation`.
 pub struct ProbeRequest {
-    folder: BackupFolder,
+    folder: BackupDestination,
     uid: String,
     generations: String,
     credentials: Result<ResolvedCredentials, Problem>,
@@ -43,7 +43,7 @@ pub enum ProbeResult {
     Failed(Failure),
     /// The bucket reported its configuration. Also holds the write test's error, if the test
     /// failed.
-    Completed(Told, Option<Failure>),
+    Completed(BucketInspection, Option<Failure>),
 }
 
 impl ProbeRequest {
@@ -62,15 +62,15 @@ impl ProbeRequest {
 /// Returns a directory in the location's bucket. `dir` is relative to the location's prefix and
 /// ends with a slash.
 #[must_use]
-pub fn location_folder(location: &BackupLocation, dir: &str) -> Option<BackupFolder> {
+pub fn location_folder(location: &BackupLocation, dir: &str) -> Option<BackupDestination> {
     Some(s3_folder(location.spec.s3.as_ref()?, dir))
 }
 
 /// Returns a directory in an S3 bucket. `dir` is relative to `s3.prefix` and ends with a slash.
 #[must_use]
-pub fn s3_folder(s3: &S3Location, dir: &str) -> BackupFolder {
+pub fn s3_folder(s3: &S3Location, dir: &str) -> BackupDestination {
     let prefix = s3.prefix.as_ref().map(|prefix| format!("{prefix}/"));
-    BackupFolder {
+    BackupDestination {
         bucket: ObjectStore {
             bucket: s3.bucket.clone(),
             endpoint: s3.endpoint.clone(),
@@ -135,9 +135,9 @@ fn check_endpoint_allowed(location: &BackupLocation, region: Option<&Region>) ->
         .s3
         .as_ref()
         .and_then(|s3| s3.endpoint.as_deref());
-    whereabouts::vouched(endpoint, name, region.spec.buckets.as_ref()).map_err(|error| Problem {
+    whereabouts::check_endpoint_trusted(endpoint, name, region.spec.buckets.as_ref()).map_err(|error| Problem {
         reason: reasons::WHEREABOUTS_UNKNOWN,
-        message: error.words().to_owned(),
+        message: error.message().to_owned(),
     })
 }
 
@@ -149,10 +149,10 @@ pub async fn probe_bucket(request: &ProbeRequest, changed: bool) -> ProbeResult 
         Err(problem) => return ProbeResult::Skipped(problem.clone()),
     };
     let probe = async {
-        let bucket = Bucket::open(&request.folder, &credentials.access)?;
-        let bucket_info = whereabouts::ask(bucket.store(), &request.folder.folder).await?;
+        let bucket = BackupBucket::open(&request.folder, &credentials.access)?;
+        let bucket_info = whereabouts::inspect_bucket(bucket.client(), &request.folder.folder).await?;
         // With Object Lock, every write test leaves a version that cannot be deleted.
-        let run_write_test = changed || bucket_info.seen.lock_days.is_none();
+        let run_write_test = changed || bucket_info.observed.lock_days.is_none();
         let write_error = match run_write_test {
             true => test_write_access(&bucket, &request.uid).await.err(),
             false => None,
@@ -178,7 +178,7 @@ pub async fn accepts_credentials(request: &ProbeRequest) -> bool {
         return false;
     };
     let listing = async {
-        let bucket = Bucket::open(&request.folder, &credentials.access)?;
+        let bucket = BackupBucket::open(&request.folder, &credentials.access)?;
         let name = format!("{TEST_OBJECT_PREFIX}{}", request.uid);
         bucket.list(&name, "").await
     };
@@ -187,7 +187,7 @@ pub async fn accepts_credentials(request: &ProbeRequest) -> bool {
 }
 
 /// Writes a test object, checks that it is listed, and deletes it.
-async fn test_write_access(bucket: &Bucket, uid: &str) -> Result<(), Failure> {
+async fn test_write_access(bucket: &BackupBucket, uid: &str) -> Result<(), Failure> {
     let name = format!("{TEST_OBJECT_PREFIX}{uid}");
     let content =
         "Domicile writes this object periodically to check that it can store backups here.\n";

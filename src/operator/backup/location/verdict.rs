@@ -6,7 +6,7 @@
 use domicile_api::backup_location::BucketSeen;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::{BackupLocation, Region};
-use domicile_backup::whereabouts::{Doubt, Told, judge};
+use domicile_backup::whereabouts::{BucketLocationError, BucketInspection, check_location};
 use domicile_ledger::failure::Reason;
 
 use super::look::ProbeResult;
@@ -65,7 +65,7 @@ pub fn assess_location(location: &BackupLocation, region: Option<&Region>, resul
     drafts.push(resident);
     LocationStatusDraft {
         conditions: drafts,
-        observed: bucket_info.map(|bucket_info| bucket_info.seen),
+        observed: bucket_info.map(|bucket_info| bucket_info.observed),
     }
 }
 
@@ -103,13 +103,13 @@ fn config_hint(location: &BackupLocation, reason: Reason) -> String {
 
 /// Returns the last observed bucket configuration, if the bucket was resident then and the spec has
 /// not changed since.
-fn last_known_config(location: &BackupLocation) -> Option<Told> {
+fn last_known_config(location: &BackupLocation) -> Option<BucketInspection> {
     let status = location.status.as_ref()?;
     let spec_unchanged = status.observed_generation == location.metadata.generation;
     let was_resident = conditions::is_true(&status.conditions, conditions::RESIDENT);
     let observed = status.seen.clone().filter(|_| spec_unchanged && was_resident)?;
-    Some(Told {
-        seen: observed,
+    Some(BucketInspection {
+        observed,
         denied: Vec::new(),
     })
 }
@@ -117,7 +117,7 @@ fn last_known_config(location: &BackupLocation) -> Option<Told> {
 fn resident_condition(
     location: &BackupLocation,
     region: Option<&Region>,
-    bucket_info: Option<&Told>,
+    bucket_info: Option<&BucketInspection>,
     not_ready: Option<&NotReady>,
 ) -> ConditionDraft {
     let kind = conditions::RESIDENT;
@@ -132,7 +132,7 @@ fn resident_condition(
         .s3
         .as_ref()
         .and_then(|s3| s3.endpoint.as_deref());
-    match judge(
+    match check_location(
         bucket_info,
         endpoint,
         name,
@@ -142,8 +142,8 @@ fn resident_condition(
             let message = format!("the bucket is in Region {name} and is not replicated");
             ConditionDraft::new(kind, true, reasons::AS_SPECIFIED, message)
         }
-        Err(Doubt::Outside(message)) => ConditionDraft::new(kind, false, reasons::OUTSIDE, message),
-        Err(Doubt::Unknown(message)) => {
+        Err(BucketLocationError::Outside(message)) => ConditionDraft::new(kind, false, reasons::OUTSIDE, message),
+        Err(BucketLocationError::Unknown(message)) => {
             ConditionDraft::unknown(kind, reasons::WHEREABOUTS_UNKNOWN, message)
         }
     }
@@ -172,9 +172,9 @@ mod tests {
         Region::new("us-west", serde_json::from_value(spec).unwrap())
     }
 
-    fn bucket_in(region: &str) -> Told {
-        Told {
-            seen: BucketSeen {
+    fn bucket_in(region: &str) -> BucketInspection {
+        BucketInspection {
+            observed: BucketSeen {
                 region: Some(region.into()),
                 ..BucketSeen::default()
             },

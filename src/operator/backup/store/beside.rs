@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use domicile_api::conditions::reasons;
 use domicile_api::{PrivacyDataStore, names};
-use domicile_backup::erased::{Row, Rows};
-use domicile_backup::place::RESTING;
+use domicile_backup::erased::{JournalRow, JournalBatch};
+use domicile_backup::place::SUSPENDED_FILE;
 use domicile_shared::postgres::Address;
 use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, Client};
@@ -61,7 +61,7 @@ pub async fn read_unarchived_entries(
         let reason = reasons::LIST_INCOMPLETE;
         Ok(Err(Problem { reason, message }))
     };
-    let backups_suspended = backup.data.is_some_and(|files| files.contains_key(RESTING));
+    let backups_suspended = backup.data.is_some_and(|files| files.contains_key(SUSPENDED_FILE));
     match result {
         Ok((rows, total)) if rows.rows.len() < total => problem(format!(
             "{total} erasure journal entries of source store {namespace}/{name} are not in the bucket, because its backups are disabled or \
@@ -80,7 +80,7 @@ pub async fn read_unarchived_entries(
 
 /// Connects with the application Secret `app`, and returns as many unarchived entries as fit in a
 /// Secret, together with the total count.
-pub async fn query_journal(app: &Secret) -> Result<(Rows, usize), String> {
+pub async fn query_journal(app: &Secret) -> Result<(JournalBatch, usize), String> {
     let secret_value = |name: &str| app.data.as_ref().and_then(|data| data.get(name));
     let uri = secret_value("uri").and_then(|uri| std::str::from_utf8(&uri.0).ok());
     let uri = uri.ok_or("its application Secret has no uri key")?;
@@ -101,7 +101,7 @@ pub async fn query_journal(app: &Secret) -> Result<(Rows, usize), String> {
     };
     let query = tokio::time::timeout(QUERY_TIMEOUT, query).await;
     let query = query.map_err(|_| format!("the query timed out after {}s", QUERY_TIMEOUT.as_secs()))?;
-    let (mut rows, mut total) = (Rows::default(), 0);
+    let (mut rows, mut total) = (JournalBatch::default(), 0);
     for row in query.map_err(query_failed)? {
         let count: i64 = row.try_get(3).map_err(query_failed)?;
         total = usize::try_from(count).unwrap_or(usize::MAX);
@@ -111,7 +111,7 @@ pub async fn query_journal(app: &Secret) -> Result<(Rows, usize), String> {
         let id: String = row.try_get(0).map_err(query_failed)?;
         if let Some(id) = id.parse().ok().filter(|_| fits) {
             let ciphertext = row.try_get(1).map_err(query_failed)?;
-            rows.rows.push(Row { id, sealed: ciphertext });
+            rows.rows.push(JournalRow { id, sealed: ciphertext });
         }
     }
     Ok((rows, total))

@@ -10,12 +10,12 @@ use std::mem;
 use std::time::{Duration, Instant};
 
 use domicile_api::store_backup::WantedBackup;
-use domicile_backup::backups::Done;
-use domicile_backup::bucket::Bucket;
-use domicile_backup::extent::Extent;
-use domicile_backup::layout::{self, DONE, LINE, Line, base_folder};
-use domicile_backup::place::BackupFolder;
-use domicile_backup::retention::Cut;
+use domicile_backup::backups::BaseBackup;
+use domicile_backup::bucket::BackupBucket;
+use domicile_backup::extent::WalSummary;
+use domicile_backup::layout::{self, BACKUP_METADATA_FILE, LINEAGE_FILE, LineageMetadata, base_backup_dir};
+use domicile_backup::place::BackupDestination;
+use domicile_backup::retention::PrunePlan;
 use domicile_ledger::failure::{Failure, Reason};
 use domicile_ledger::workflow_file::ObjectStore;
 use jiff::Timestamp;
@@ -50,7 +50,7 @@ pub struct BackupCatalog {
     /// WAL segment size in bytes, by lineage directory.
     segment_sizes: BTreeMap<String, u64>,
     /// Manifests of completed base backups, by object name.
-    manifests: BTreeMap<String, Done>,
+    manifests: BTreeMap<String, BaseBackup>,
 }
 
 fn corrupt_object_error(name: &str) -> Failure {
@@ -61,7 +61,7 @@ fn corrupt_object_error(name: &str) -> Failure {
     Failure::new(Reason::Protocol, message)
 }
 
-async fn read_json<T: DeserializeOwned>(bucket: &Bucket, name: &str) -> Result<Option<T>, Failure> {
+async fn read_json<T: DeserializeOwned>(bucket: &BackupBucket, name: &str) -> Result<Option<T>, Failure> {
     let Some(bytes) = bucket.get(name, MAX_METADATA_BYTES).await? else {
         return Ok(None);
     };
@@ -72,7 +72,7 @@ async fn read_json<T: DeserializeOwned>(bucket: &Bucket, name: &str) -> Result<O
 impl BackupCatalog {
     /// Keeps the cache if it describes `place`, and otherwise returns an empty one.
     #[must_use]
-    pub fn for_folder(self, place: &BackupFolder) -> Self {
+    pub fn for_folder(self, place: &BackupDestination) -> Self {
         let place = Some((place.bucket.clone(), place.folder.clone()));
         if self.location == place {
             return self;
@@ -89,7 +89,7 @@ impl BackupCatalog {
     /// Fails if the bucket is unreachable or a metadata object is corrupt.
     pub async fn refresh(
         &mut self,
-        bucket: &Bucket,
+        bucket: &BackupBucket,
         params: &InventoryParams<'_>,
         backup_completed: bool,
         now: Timestamp,
@@ -120,11 +120,11 @@ impl BackupCatalog {
         }
     }
 
-    async fn list_all(&mut self, bucket: &Bucket, params: &InventoryParams<'_>, now: Timestamp) -> Result<(), Failure> {
+    async fn list_all(&mut self, bucket: &BackupBucket, params: &InventoryParams<'_>, now: Timestamp) -> Result<(), Failure> {
         let (mut lineages, mut keys) = (BTreeMap::<String, LineageSummary>::new(), BTreeSet::new());
         let mut manifests = BTreeMap::new();
-        let mut pages = bucket.pages("", "");
-        while let Some(page) = pages.next().await? {
+        let mut pages = bucket.list_pages("", "");
+        while let Some(page) = pages.next_page().await? {
             for mut object in page {
                 let (folder, name) = match contents::object_kind(&object.name) {
                     contents::ObjectKind::Lineage(folder, name) => {
@@ -145,12 +145,12 @@ impl BackupCatalog {
                 };
                 let full_name = mem::replace(&mut object.name, name);
                 lineage.add(&object);
-                if !object.name.starts_with("base/") || !object.name.ends_with(DONE) {
+                if !object.name.starts_with("base/") || !object.name.ends_with(BACKUP_METADATA_FILE) {
                     continue;
                 }
                 let manifest = match self.manifests.remove(&full_name) {
                     Some(manifest) => Some(manifest),
-                    None => read_json::<Done>(bucket, &full_name).await?,
+                    None => read_json::<BaseBackup>(bucket, &full_name).await?,
                 };
                 if let Some(manifest) = manifest {
                     lineage.backups.push(manifest.clone());
@@ -171,11 +171,11 @@ impl BackupCatalog {
     }
 
     /// Returns the WAL segment size of a lineage, or 0 if its metadata object is missing.
-    async fn segment_bytes(&mut self, bucket: &Bucket, folder: &str) -> Result<u64, Failure> {
+    async fn segment_bytes(&mut self, bucket: &BackupBucket, folder: &str) -> Result<u64, Failure> {
         if let Some(cached) = self.segment_sizes.get(folder) {
             return Ok(*cached);
         }
-        let metadata = read_json::<Line>(bucket, &format!("{folder}{LINE}")).await?;
+        let metadata = read_json::<LineageMetadata>(bucket, &format!("{folder}{LINEAGE_FILE}")).await?;
         let Some(metadata) = metadata else {
             return Ok(0);
         };
@@ -185,7 +185,7 @@ impl BackupCatalog {
 
     /// Lists the WAL objects that were added since the last listing. Returns whether a full listing
     /// is needed.
-    async fn poll_new_wal(&mut self, bucket: &Bucket) -> Result<bool, Failure> {
+    async fn poll_new_wal(&mut self, bucket: &BackupBucket) -> Result<bool, Failure> {
         let tail = self.inventory.as_mut().and_then(|c| c.wal_end.as_mut());
         let Some(tail) = tail else {
             return Ok(true);
@@ -194,9 +194,9 @@ impl BackupCatalog {
             format!("{}wal/", tail.dir),
             format!("{}{}", tail.dir, tail.last_object),
         );
-        let (mut wal, mut last) = (Extent::new(tail.segment_bytes), None);
-        let mut pages = bucket.pages(&prefix, &after);
-        while let Some(page) = pages.next().await? {
+        let (mut wal, mut last) = (WalSummary::new(tail.segment_bytes), None);
+        let mut pages = bucket.list_pages(&prefix, &after);
+        while let Some(page) = pages.next_page().await? {
             for mut object in page {
                 object.name = object.name.split_off(tail.dir.len());
                 wal.add(&object);
@@ -204,7 +204,7 @@ impl BackupCatalog {
             }
         }
         if let Some((end, written)) = wal.end() {
-            if wal.gap(tail.end_lsn).is_some() {
+            if wal.first_gap(tail.end_lsn).is_some() {
                 return Ok(true);
             }
             if end > tail.end_lsn {
@@ -221,16 +221,16 @@ impl BackupCatalog {
     /// later.
     ///
     /// On error, some objects may already have been deleted.
-    pub async fn delete_expired(&mut self, bucket: &Bucket) -> Result<usize, Failure> {
+    pub async fn delete_expired(&mut self, bucket: &BackupBucket) -> Result<usize, Failure> {
         let expired = self.inventory.as_mut().map(|c| mem::take(&mut c.expired));
         let expired = expired.unwrap_or_default();
         // Delete the manifests first, so that a backup never appears complete while chunks are
         // missing.
         let mut manifest_names = Vec::new();
         for (lineage_dir, expired) in &expired {
-            let (ExpiredObjects::All(bases) | ExpiredObjects::BeforeCutoff(Cut { bases, .. }, _)) = expired;
+            let (ExpiredObjects::All(bases) | ExpiredObjects::BeforeCutoff(PrunePlan { base_backups: bases, .. }, _)) = expired;
             let names = bases.iter();
-            let names = names.map(|id| format!("{lineage_dir}{}{DONE}", base_folder(id)));
+            let names = names.map(|id| format!("{lineage_dir}{}{BACKUP_METADATA_FILE}", base_backup_dir(id)));
             manifest_names.extend(names.filter(|name| self.manifests.contains_key(name)));
         }
         for names in manifest_names.chunks(DELETE_BATCH_SIZE) {
@@ -246,18 +246,18 @@ impl BackupCatalog {
 }
 
 /// Deletes the expired objects of one lineage.
-async fn prune_lineage(bucket: &Bucket, lineage_dir: &str, expired: &ExpiredObjects) -> Result<usize, Failure> {
-    let (mut count, mut pages) = (0, bucket.pages(lineage_dir, ""));
+async fn prune_lineage(bucket: &BackupBucket, lineage_dir: &str, expired: &ExpiredObjects) -> Result<usize, Failure> {
+    let (mut count, mut pages) = (0, bucket.list_pages(lineage_dir, ""));
     // Delete the lineage metadata last, because it is needed to interpret the other objects.
     let mut metadata_object = None;
-    while let Some(page) = pages.next().await? {
+    while let Some(page) = pages.next_page().await? {
         let mut names = Vec::new();
         for mut object in page {
             let name = object.name.clone();
             object.name = object.name.split_off(lineage_dir.len());
             match expired {
-                ExpiredObjects::All(_) if object.name == LINE => metadata_object = Some(name),
-                ExpiredObjects::BeforeCutoff(cutoff, wal) if !cutoff.takes(&object, wal) => {}
+                ExpiredObjects::All(_) if object.name == LINEAGE_FILE => metadata_object = Some(name),
+                ExpiredObjects::BeforeCutoff(cutoff, wal) if !cutoff.should_delete(&object, wal) => {}
                 _ => names.push(name),
             }
         }
@@ -280,28 +280,28 @@ pub struct BaseBackupProgress {
 
 /// Reads the progress of a requested base backup from the store's current lineage.
 pub async fn base_backup_progress(
-    bucket: &Bucket,
+    bucket: &BackupBucket,
     uid: &str,
     requested: &WantedBackup,
     late: bool,
 ) -> Result<BaseBackupProgress, Failure> {
-    let folders = bucket.folders("").await?;
+    let folders = bucket.list_dirs("").await?;
     let own_lineages = folders.iter().filter_map(|folder| {
-        let term = layout::line_term(folder, Some(uid))?;
+        let term = layout::parse_lineage_term(folder, Some(uid))?;
         Some((term, folder))
     });
     let Some((_, lineage_dir)) = own_lineages.max() else {
         return Ok(BaseBackupProgress::default());
     };
-    let folder = format!("{lineage_dir}{}", base_folder(&requested.id));
-    let manifest = bucket.get(&format!("{folder}{DONE}"), MAX_METADATA_BYTES).await?;
+    let folder = format!("{lineage_dir}{}", base_backup_dir(&requested.id));
+    let manifest = bucket.get(&format!("{folder}{BACKUP_METADATA_FILE}"), MAX_METADATA_BYTES).await?;
     let chunks = match late && manifest.is_none() {
         true => bucket.list(&folder, "").await?,
         false => Vec::new(),
     };
     Ok(BaseBackupProgress {
         completed: manifest.is_some(),
-        last_chunk_at: chunks.iter().map(|chunk| chunk.written).max(),
+        last_chunk_at: chunks.iter().map(|chunk| chunk.last_modified).max(),
     })
 }
 

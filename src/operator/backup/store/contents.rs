@@ -8,11 +8,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use domicile_backup::backups::Done;
+use domicile_backup::backups::BaseBackup;
 use domicile_backup::bucket::BucketObject;
-use domicile_backup::extent::Extent;
-use domicile_backup::layout::{self, DONE, Lsn};
-use domicile_backup::retention::{self, BasePieces, Cut, day, days_before};
+use domicile_backup::extent::WalSummary;
+use domicile_backup::layout::{self, BACKUP_METADATA_FILE, Lsn};
+use domicile_backup::retention::{self, ChunkSummary, PrunePlan, format_day, days_before};
 use jiff::{SignedDuration, Timestamp};
 
 use super::spans::{RestorableSpan, restorable_spans};
@@ -35,12 +35,12 @@ pub enum ObjectKind<'a> {
 /// Classifies an object by its name.
 #[must_use]
 pub fn object_kind(name: &str) -> ObjectKind<'_> {
-    if layout::key_day(name).is_some() || layout::workflow_key_parts(name).is_some() {
+    if layout::day_from_key_path(name).is_some() || layout::parse_workflow_key_path(name).is_some() {
         return ObjectKind::EscrowedKey;
     }
     let end = name.find('/').map_or(0, |at| at + 1);
     let (folder, rest) = name.split_at(end);
-    match layout::line_term(folder, None) {
+    match layout::parse_lineage_term(folder, None) {
         Some(_) => ObjectKind::Lineage(folder, rest),
         None => ObjectKind::Other,
     }
@@ -55,13 +55,13 @@ pub struct LineageSummary {
     /// WAL segment size in bytes.
     pub segment_bytes: u64,
     /// The archived WAL.
-    pub wal: Extent,
+    pub wal: WalSummary,
     /// The name of the last WAL object.
     pub last_wal_object: String,
     /// The chunks of each base backup, by backup ID.
-    pub chunks: BTreeMap<String, BasePieces>,
+    pub chunks: BTreeMap<String, ChunkSummary>,
     /// The manifests of the completed base backups.
-    pub backups: Vec<Done>,
+    pub backups: Vec<BaseBackup>,
     /// The first and last upload time of the objects that expire by age (erasure journal and
     /// timeline history).
     journal_upload_range: Option<(Timestamp, Timestamp)>,
@@ -75,53 +75,53 @@ impl LineageSummary {
         Self {
             dir: dir.to_owned(),
             segment_bytes,
-            wal: Extent::new(segment_bytes),
+            wal: WalSummary::new(segment_bytes),
             ..Self::default()
         }
     }
 
     /// Adds a listed object. Its name must be relative to the lineage directory.
     pub fn add(&mut self, object: &BucketObject) {
-        let at = object.written;
+        let at = object.last_modified;
         self.last_upload = self.last_upload.max(Some(at));
         if object.name.starts_with("wal/") && object.name > self.last_wal_object {
             self.last_wal_object.clone_from(&object.name);
         }
         self.wal.add(object);
-        if retention::is_list(&object.name) {
+        if retention::is_pruned_by_age(&object.name) {
             let (first, last) = self.journal_upload_range.unwrap_or((at, at));
             self.journal_upload_range = Some((first.min(at), last.max(at)));
         }
-        if let Some((id, name)) = retention::base(&object.name) {
-            let empty = BasePieces {
+        if let Some((id, name)) = retention::parse_base_backup_path(&object.name) {
+            let empty = ChunkSummary {
                 count: 0,
-                first: at,
-                last: at,
+                first_written: at,
+                last_written: at,
             };
             let chunks = self.chunks.entry(id.to_owned()).or_insert(empty);
-            chunks.count += u64::from(name != DONE);
-            chunks.first = chunks.first.min(at);
-            chunks.last = chunks.last.max(at);
+            chunks.count += u64::from(name != BACKUP_METADATA_FILE);
+            chunks.first_written = chunks.first_written.min(at);
+            chunks.last_written = chunks.last_written.max(at);
         }
     }
 
     /// Returns whether all chunks of a base backup are present.
-    fn is_intact(&self, backup: &Done) -> bool {
+    fn is_intact(&self, backup: &BaseBackup) -> bool {
         let chunks = self.chunks.get(&backup.id);
         chunks.is_some_and(|chunks| chunks.count >= backup.pieces)
     }
 
     /// Returns whether a base backup lacks a chunk while a later backup is intact.
-    fn is_damaged_and_superseded(&self, backup: &Done) -> bool {
+    fn is_damaged_and_superseded(&self, backup: &BaseBackup) -> bool {
         let mut others = self.backups.iter();
         !self.is_intact(backup) && others.any(|other| other.end > backup.end && self.is_intact(other))
     }
 
     /// Returns the base backups that count for retention: the intact ones, or all of them if none
     /// is intact.
-    fn retention_candidates(&self) -> Vec<Done> {
+    fn retention_candidates(&self) -> Vec<BaseBackup> {
         let intact = self.backups.iter().filter(|backup| self.is_intact(backup));
-        let intact: Vec<Done> = intact.cloned().collect();
+        let intact: Vec<BaseBackup> = intact.cloned().collect();
         if intact.is_empty() {
             return self.backups.clone();
         }
@@ -130,15 +130,15 @@ impl LineageSummary {
 
     /// Returns the upload time of the oldest retained object. Metadata outside the subdirectories
     /// is ignored: it is not encrypted, and can be as old as the lineage.
-    fn oldest_retained(&self, cutoff: &Cut) -> Option<Timestamp> {
+    fn oldest_retained(&self, cutoff: &PrunePlan) -> Option<Timestamp> {
         let bases = self
             .chunks
             .iter()
-            .filter(|(id, _)| !cutoff.bases.contains(*id));
-        let bases = bases.map(|(_, chunks)| chunks.first).min();
-        let journal = self.journal_upload_range.filter(|(_, last)| *last >= cutoff.lists);
-        let journal = journal.map(|(first, _)| first.max(cutoff.lists));
-        let candidates = [bases, journal, self.wal.oldest(cutoff.log)];
+            .filter(|(id, _)| !cutoff.base_backups.contains(*id));
+        let bases = bases.map(|(_, chunks)| chunks.first_written).min();
+        let journal = self.journal_upload_range.filter(|(_, last)| *last >= cutoff.age_cutoff);
+        let journal = journal.map(|(first, _)| first.max(cutoff.age_cutoff));
+        let candidates = [bases, journal, self.wal.oldest_write_time(cutoff.wal_cutoff)];
         candidates.into_iter().flatten().min()
     }
 }
@@ -157,13 +157,13 @@ pub struct AvailableKeys {
 
 impl AvailableKeys {
     /// Returns whether the key of a base backup is available.
-    fn can_decrypt(&self, backup: &Done) -> bool {
+    fn can_decrypt(&self, backup: &BaseBackup) -> bool {
         if let Some(key) = &backup.key {
             return self.suffixes.contains(key);
         }
         // The manifest does not name its key, so infer from the dates. A Secret that a user
         // restored has keys from before its own creation.
-        let (backup_day, secret_day) = (day(backup.begun_at), day(self.secret_created_at));
+        let (backup_day, secret_day) = (format_day(backup.begun_at), format_day(self.secret_created_at));
         backup.begun_at >= self.secret_created_at || self.days.iter().any(|day| *day <= backup_day && *day < secret_day)
     }
 }
@@ -199,7 +199,7 @@ pub enum ExpiredObjects {
     /// The whole lineage. Holds the IDs of its completed base backups.
     All(BTreeSet<String>),
     /// The objects before a retention cutoff. Also holds the lineage's WAL archive.
-    BeforeCutoff(Cut, Extent),
+    BeforeCutoff(PrunePlan, WalSummary),
 }
 
 /// The store's identity, retention settings and keys, by which a listing is evaluated.
@@ -220,9 +220,9 @@ pub struct InventoryParams<'a> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackupInventory {
     /// The retained base backups that are intact and decryptable, newest first.
-    pub backups: Vec<Done>,
+    pub backups: Vec<BaseBackup>,
     /// The newest usable base backup of the current lineage.
-    pub newest: Option<Done>,
+    pub newest: Option<BaseBackup>,
     /// The start of the current lineage's uninterrupted recovery window.
     pub earliest: Option<Timestamp>,
     /// The restorable ranges of all lineages, earliest first.
@@ -249,7 +249,7 @@ pub struct BackupInventory {
 /// Evaluates all lineages in a store's directory.
 #[must_use]
 pub fn build_inventory(lineages: &[LineageSummary], params: &InventoryParams<'_>, now: Timestamp) -> BackupInventory {
-    let is_ours = |lineage: &LineageSummary| layout::line_term(&lineage.dir, Some(params.uid)).is_some();
+    let is_ours = |lineage: &LineageSummary| layout::parse_lineage_term(&lineage.dir, Some(params.uid)).is_some();
     // A previous store with the same name stopped before this one was created, so a later writer
     // belongs to another cluster.
     let is_foreign = |lineage: &LineageSummary| {
@@ -265,7 +265,7 @@ pub fn build_inventory(lineages: &[LineageSummary], params: &InventoryParams<'_>
     let (foreign, lineages): (Vec<&LineageSummary>, Vec<&LineageSummary>) =
         lineages.iter().partition(|lineage| is_foreign(lineage));
     let own_lineages = lineages.iter().copied().filter(|lineage| is_ours(lineage));
-    let current = own_lineages.max_by_key(|lineage| layout::line_term(&lineage.dir, None));
+    let current = own_lineages.max_by_key(|lineage| layout::parse_lineage_term(&lineage.dir, None));
     let since = days_before(now, params.keep_days);
     // Earlier lineages expire only once the current one has a base backup.
     let replaced = current.is_some_and(|lineage| !lineage.backups.is_empty());
@@ -275,16 +275,16 @@ pub fn build_inventory(lineages: &[LineageSummary], params: &InventoryParams<'_>
     };
     let retained_lineages = || lineages.iter().copied().filter(|lineage| !is_expired(lineage));
     // Undecryptable backups can be discarded only once a decryptable one exists.
-    let can_decrypt = |backup: &Done| params.keys.can_decrypt(backup);
+    let can_decrypt = |backup: &BaseBackup| params.keys.can_decrypt(backup);
     let forget = params.forget && current.is_some_and(|lineage| lineage.backups.iter().any(can_decrypt));
     let candidates = |lineage: &LineageSummary| {
         let mut all = lineage.retention_candidates();
         all.retain(|backup| !forget || can_decrypt(backup));
         all
     };
-    let retained_backups = |lineage: &LineageSummary| -> Vec<Done> {
+    let retained_backups = |lineage: &LineageSummary| -> Vec<BaseBackup> {
         let all = candidates(lineage);
-        let retained_backups = retention::kept(&all, params.keep_days, now);
+        let retained_backups = retention::retained_backups(&all, params.keep_days, now);
         retained_backups.into_iter().cloned().collect()
     };
     let start_times = retained_lineages().flat_map(retained_backups).map(|backup| backup.begun_at);
@@ -297,7 +297,7 @@ pub fn build_inventory(lineages: &[LineageSummary], params: &InventoryParams<'_>
         ..BackupInventory::default()
     };
     for lineage in lineages.iter().copied() {
-        let ids = |all: &[Done]| all.iter().map(|backup| backup.id.clone()).collect();
+        let ids = |all: &[BaseBackup]| all.iter().map(|backup| backup.id.clone()).collect();
         if is_expired(lineage) {
             let all = ExpiredObjects::All(ids(&lineage.backups));
             if !may_be_foreign(lineage) {
@@ -306,21 +306,21 @@ pub fn build_inventory(lineages: &[LineageSummary], params: &InventoryParams<'_>
             continue;
         }
         let oldest = oldest_backup.unwrap_or(Timestamp::MIN);
-        let mut cutoff = Cut::new(&lineage.chunks, &candidates(lineage), params.keep_days, oldest, now);
+        let mut cutoff = PrunePlan::new(&lineage.chunks, &candidates(lineage), params.keep_days, oldest, now);
         if forget {
             let lost = lineage.backups.iter().filter(|backup| !can_decrypt(backup));
-            cutoff.bases.extend(lost.map(|backup| backup.id.clone()));
+            cutoff.base_backups.extend(lost.map(|backup| backup.id.clone()));
         }
         // A restore would pick the damaged backup and fail, although an earlier backup reaches the
         // same recovery targets.
         let damaged = lineage.backups.iter().filter(|backup| lineage.is_damaged_and_superseded(backup));
-        cutoff.bases.extend(damaged.map(|backup| backup.id.clone()));
+        cutoff.base_backups.extend(damaged.map(|backup| backup.id.clone()));
         inventory.oldest_object = [inventory.oldest_object, lineage.oldest_retained(&cutoff)]
             .into_iter()
             .flatten()
             .min();
-        let has_expired_journal = lineage.journal_upload_range.is_some_and(|(first, _)| first < cutoff.lists);
-        let has_expired = !cutoff.bases.is_empty() || has_expired_journal || cutoff.log > 0 && lineage.wal.has_done_with(cutoff.log);
+        let has_expired_journal = lineage.journal_upload_range.is_some_and(|(first, _)| first < cutoff.age_cutoff);
+        let has_expired = !cutoff.base_backups.is_empty() || has_expired_journal || cutoff.wal_cutoff > 0 && lineage.wal.has_obsolete(cutoff.wal_cutoff);
         if has_expired && !may_be_foreign(lineage) {
             let expired = ExpiredObjects::BeforeCutoff(cutoff, lineage.wal.clone());
             inventory.expired.insert(lineage.dir.clone(), expired);
@@ -331,11 +331,11 @@ pub fn build_inventory(lineages: &[LineageSummary], params: &InventoryParams<'_>
         None => None,
     };
     for lineage in retained_lineages() {
-        let (readable, lost): (Vec<Done>, Vec<Done>) = retained_backups(lineage).into_iter().partition(can_decrypt);
+        let (readable, lost): (Vec<BaseBackup>, Vec<BaseBackup>) = retained_backups(lineage).into_iter().partition(can_decrypt);
         if is_ours(lineage) {
             inventory.add_undecryptable(&lost);
         }
-        let intact: Vec<&Done> = readable.iter().filter(|backup| lineage.is_intact(backup)).collect();
+        let intact: Vec<&BaseBackup> = readable.iter().filter(|backup| lineage.is_intact(backup)).collect();
         inventory.spans.extend(restorable_spans(&lineage.wal, &intact));
         inventory.backups.extend(intact.into_iter().cloned());
     }
@@ -350,7 +350,7 @@ pub fn build_inventory(lineages: &[LineageSummary], params: &InventoryParams<'_>
 }
 
 impl BackupInventory {
-    fn add_undecryptable(&mut self, lost: &[Done]) {
+    fn add_undecryptable(&mut self, lost: &[BaseBackup]) {
         for backup in lost {
             let at = backup.finished_at;
             let summary = self.undecryptable.get_or_insert(UndecryptableBackups {
@@ -365,26 +365,26 @@ impl BackupInventory {
     }
 
     /// Fills in the fields that describe the current lineage.
-    fn summarize_current_lineage(&mut self, lineage: &LineageSummary, can_decrypt: &dyn Fn(&Done) -> bool) {
+    fn summarize_current_lineage(&mut self, lineage: &LineageSummary, can_decrypt: &dyn Fn(&BaseBackup) -> bool) {
         let decryptable = lineage.backups.iter().filter(|backup| can_decrypt(backup));
-        let (mut backups, damaged): (Vec<&Done>, Vec<&Done>) =
+        let (mut backups, damaged): (Vec<&BaseBackup>, Vec<&BaseBackup>) =
             decryptable.partition(|backup| lineage.is_intact(backup));
         backups.sort_by_key(|backup| backup.end);
         // If a later backup was encrypted with a lost key, the WAL since then cannot be decrypted
         // either.
         let last = backups.last().copied();
-        let lost = |backup: &Done| !can_decrypt(backup) && last.is_none_or(|last| backup.end > last.end);
+        let lost = |backup: &BaseBackup| !can_decrypt(backup) && last.is_none_or(|last| backup.end > last.end);
         let newest = last.filter(|_| !lineage.backups.iter().any(lost));
         self.newest = newest.cloned();
         let damaged = damaged.into_iter().max_by_key(|backup| backup.end);
         let damaged = damaged.filter(|backup| newest.is_none_or(|newest| newest.end < backup.end));
         self.damaged_backup = damaged.map(|backup| backup.id.clone());
-        let is_retained = |backup: &&&Done| self.backups.iter().any(|is_retained| is_retained.id == backup.id);
-        let has_continuous_wal = |backup: &&&Done| lineage.wal.gap(backup.start).is_none();
+        let is_retained = |backup: &&&BaseBackup| self.backups.iter().any(|is_retained| is_retained.id == backup.id);
+        let has_continuous_wal = |backup: &&&BaseBackup| lineage.wal.first_gap(backup.start).is_none();
         let first = backups.iter().filter(is_retained).find(has_continuous_wal);
         let first = first.filter(|_| newest.is_some());
         self.earliest = first.map(|backup| backup.finished_at);
-        self.has_wal_gap = newest.is_some_and(|backup| lineage.wal.gap(backup.start).is_some());
+        self.has_wal_gap = newest.is_some_and(|backup| lineage.wal.first_gap(backup.start).is_some());
         self.wal_end = lineage.wal.end().map(|(end, written)| WalArchiveEnd {
             dir: lineage.dir.clone(),
             segment_bytes: lineage.segment_bytes,
@@ -398,7 +398,7 @@ impl BackupInventory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domicile_backup::layout::{LINE, LogObject, base_folder, base_piece, erased, segment_name};
+    use domicile_backup::layout::{LINEAGE_FILE, WalObject, base_backup_dir, base_backup_chunk_path, journal_object_path, segment_name};
 
     const SEGMENT_BYTES: u64 = 1 << 30;
 
@@ -413,22 +413,22 @@ mod tests {
             objects.push(BucketObject {
                 name,
                 bytes: 1,
-                written: at(day),
+                last_modified: at(day),
             });
         };
-        add(LINE.to_owned(), *days.start());
+        add(LINEAGE_FILE.to_owned(), *days.start());
         for day in days {
             let number = u64::try_from(day).unwrap();
-            add(base_piece(&id(day), 0), day);
-            add(format!("{}{DONE}", base_folder(&id(day))), day);
+            add(base_backup_chunk_path(&id(day), 0), day);
+            add(format!("{}{BACKUP_METADATA_FILE}", base_backup_dir(&id(day))), day);
             let file = segment_name(1, number, SEGMENT_BYTES);
-            let segment = LogObject {
+            let segment = WalObject {
                 term,
                 file,
-                upto: None,
+                partial_len: None,
             };
             add(segment.name(), day);
-            add(erased(term, number), day);
+            add(journal_object_path(term, number), day);
         }
         objects
     }
@@ -438,13 +438,13 @@ mod tests {
     }
 
     fn summarize(uid: &str, term: u64, objects: &[BucketObject]) -> LineageSummary {
-        let mut lineage = LineageSummary::new(&layout::line_folder(uid, term), SEGMENT_BYTES);
+        let mut lineage = LineageSummary::new(&layout::lineage_dir(uid, term), SEGMENT_BYTES);
         for object in objects {
             lineage.add(object);
-            if object.name.ends_with(DONE) {
-                let day = object.written.as_second() / 86_400;
+            if object.name.ends_with(BACKUP_METADATA_FILE) {
+                let day = object.last_modified.as_second() / 86_400;
                 let number = u64::try_from(day).unwrap();
-                lineage.backups.push(Done {
+                lineage.backups.push(BaseBackup {
                     id: id(day),
                     begun_at: at(day),
                     finished_at: at(day),
@@ -467,7 +467,7 @@ mod tests {
 
     fn keys() -> AvailableKeys {
         AvailableKeys {
-            days: (0..60).map(|n| day(at(n))).collect(),
+            days: (0..60).map(|n| format_day(at(n))).collect(),
             secret_created_at: at(0),
             ..AvailableKeys::default()
         }
@@ -576,11 +576,11 @@ mod tests {
             panic!("WAL before the first backup should expire");
         };
         let erased = BucketObject {
-            name: erased(4, 11),
+            name: journal_object_path(4, 11),
             bytes: 1,
-            written: at(11),
+            last_modified: at(11),
         };
-        assert!(!cutoff.takes(&erased, wal));
+        assert!(!cutoff.should_delete(&erased, wal));
     }
 
     #[test]
@@ -595,7 +595,7 @@ mod tests {
         gap.backups.truncate(2);
         assert!(inventory_at(&[gap.clone()], "u", &keys(), 30, 5).has_wal_gap);
         let lost = AvailableKeys {
-            days: [day(at(9)), day(at(10))].into(),
+            days: [format_day(at(9)), format_day(at(10))].into(),
             secret_created_at: at(9),
             ..AvailableKeys::default()
         };
@@ -611,7 +611,7 @@ mod tests {
         summary.backups[4].key = Some("new".into());
         summary.backups[3].key = Some("old".into());
         let keys = |suffixes: &[&str]| AvailableKeys {
-            days: [day(at(5))].into(),
+            days: [format_day(at(5))].into(),
             suffixes: suffixes.iter().map(|suffix| (*suffix).to_owned()).collect(),
             secret_created_at: at(5),
         };
@@ -637,18 +637,18 @@ mod tests {
         let Some(ExpiredObjects::BeforeCutoff(cutoff, _)) = inventory.expired.get(&summary.dir) else {
             panic!("undecryptable backups should expire");
         };
-        assert_eq!((cutoff.bases.len(), inventory.undecryptable), (4, None));
+        assert_eq!((cutoff.base_backups.len(), inventory.undecryptable), (4, None));
     }
 
     #[test]
     fn backup_with_missing_chunk_is_unusable() {
         let without_chunk = |day| {
             let mut objects = objects(1, 1..=5);
-            objects.retain(|object| object.name != base_piece(&id(day), 0));
+            objects.retain(|object| object.name != base_backup_chunk_path(&id(day), 0));
             inventory_at(&[summarize("u", 1, &objects)], "u", &keys(), 30, 5)
         };
         let expired_ids = |inventory: &BackupInventory| match inventory.expired.values().next() {
-            Some(ExpiredObjects::BeforeCutoff(cutoff, _)) => cutoff.bases.iter().cloned().collect(),
+            Some(ExpiredObjects::BeforeCutoff(cutoff, _)) => cutoff.base_backups.iter().cloned().collect(),
             _ => Vec::new(),
         };
         let newest = without_chunk(5);

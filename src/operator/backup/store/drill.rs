@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use domicile_api::conditions;
 use domicile_api::store_backup::{BackupStatus, Drill, DrillSeen};
 use domicile_api::{PrivacyDataStore, labels, names};
-use domicile_backup::backups::Moment;
-use domicile_backup::order::{ORDER, Order};
+use domicile_backup::backups::RecoveryTarget;
+use domicile_backup::order::{RESTORE_REQUEST_FILE, RestoreRequest};
 use domicile_rules::placement::Placed;
 use domicile_rules::schedule::last_due;
 use jiff::Timestamp;
@@ -122,9 +122,9 @@ pub async fn reconcile(
     let Some(target_time) = due_recovery_target(store, inputs, status, now) else {
         return Ok(false);
     };
-    let request = Order {
+    let request = RestoreRequest {
         store: format!("{}/{}", owned.namespace(), owned.name()),
-        moment: Moment::Time(target_time),
+        recovery_target: RecoveryTarget::Time(target_time),
         into: None,
         database: store.spec.database.name.clone(),
         owner: None,
@@ -137,7 +137,7 @@ pub async fn reconcile(
             .unwrap_or_default(),
     };
     let mut files = secret::bucket_files(&inputs.target.folder, &inputs.target.credentials)?;
-    files.insert(ORDER.to_owned(), serde_json::to_vec(&request)?);
+    files.insert(RESTORE_REQUEST_FILE.to_owned(), serde_json::to_vec(&request)?);
     secret::put(owned, store, &pod_name(owned.name()), files).await?;
     let regions = owned.ctx.regions.state();
     let region = choose_region(store, &inputs.target.region);
@@ -293,8 +293,8 @@ mod tests {
     use crate::backup::credentials::ResolvedCredentials;
     use crate::backup::store::contents::WalArchiveEnd;
     use domicile_api::backup_location::BucketSeen;
-    use domicile_backup::backups::Done;
-    use domicile_backup::place::{BackupFolder, BucketAccess};
+    use domicile_backup::backups::BaseBackup;
+    use domicile_backup::place::{BackupDestination, BucketCredentials};
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 
     fn store(ready: &str) -> PrivacyDataStore {
@@ -316,7 +316,7 @@ mod tests {
     fn picks_recovery_target_in_window_when_due() {
         let bucket = json!({ "bucket": "b", "signingRegion": "r" });
         let target = BackupTarget {
-            folder: BackupFolder {
+            folder: BackupDestination {
                 bucket: serde_json::from_value(bucket).unwrap(),
                 folder: String::new(),
                 store_uid: String::new(),
@@ -325,7 +325,7 @@ mod tests {
                 oldest_day: None,
             },
             credentials: ResolvedCredentials {
-                access: BucketAccess {
+                access: BucketCredentials {
                     key_id: String::new(),
                     secret: String::new(),
                     ca: None,
@@ -380,7 +380,7 @@ mod tests {
         failed.last_drill.as_mut().unwrap().passed = false;
         assert_eq!(due_recovery_target(&store("True"), &inputs, &failed, sunday), None);
         let later = at("2026-11-23T02:00:00Z");
-        let newest = Done {
+        let newest = BaseBackup {
             id: "20261123T020000Z".into(),
             begun_at: later,
             finished_at: later,

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context as _;
 use domicile_api::{PrivacyDataStore, names};
-use domicile_backup::layout::{day_of_key, key_end, key_name};
-use domicile_backup::retention::{self, day};
+use domicile_backup::layout::{day_from_key_name, key_suffix, key_name};
+use domicile_backup::retention::{self, format_day};
 use domicile_shared::sealing::{KeyPair, public_half};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::ByteString;
@@ -102,7 +102,7 @@ impl BackupKeys {
         let suffixes = self.secret.data.iter().flatten();
         let suffixes = suffixes.filter_map(|(name, key)| match name.split_once('.') {
             Some((_, suffix)) => Some(suffix.to_owned()),
-            None => Some(key_end(&public_key(key)?).to_owned()),
+            None => Some(key_suffix(&public_key(key)?).to_owned()),
         });
         AvailableKeys {
             days: self.days().into_iter().map(str::to_owned).collect(),
@@ -128,18 +128,18 @@ impl BackupKeys {
     /// the Secret.
     #[must_use]
     pub fn recipients(&self, now: Timestamp) -> BTreeMap<String, String> {
-        let since = day(retention::days_before(now, PAST_RECIPIENT_DAYS));
+        let since = format_day(retention::days_before(now, PAST_RECIPIENT_DAYS));
         let entries = self.secret.data.iter().flatten();
-        let recent = entries.filter(|(name, _)| day_of_key(name) >= since.as_str());
+        let recent = entries.filter(|(name, _)| day_from_key_name(name) >= since.as_str());
         recent
-            .filter_map(|(name, key)| Some((day_of_key(name).to_owned(), public_key(key)?)))
+            .filter_map(|(name, key)| Some((day_from_key_name(name).to_owned(), public_key(key)?)))
             .collect()
     }
 
     /// Iterates over the private keys, each with its day.
     pub fn private_keys_by_day(&self) -> impl Iterator<Item = (&str, &[u8])> {
         let entries = self.secret.data.iter().flatten();
-        entries.map(|(name, key)| (day_of_key(name), key.0.as_slice()))
+        entries.map(|(name, key)| (day_from_key_name(name), key.0.as_slice()))
     }
 
     /// Destroys the keys that no object written since `oldest` needs. Returns their days.
@@ -148,7 +148,7 @@ impl BackupKeys {
         owned: &OwnedObjects<'_>,
         oldest: Timestamp,
     ) -> anyhow::Result<Vec<String>> {
-        let expired_days = retention::expired(self.days().into_iter(), oldest);
+        let expired_days = retention::expired_key_days(self.days().into_iter(), oldest);
         let expired_days: Vec<String> = expired_days.into_iter().map(str::to_owned).collect();
         if expired_days.is_empty() {
             return Ok(expired_days);
@@ -158,7 +158,7 @@ impl BackupKeys {
             .data
             .as_mut()
             .context("the backup keys Secret is empty")?;
-        data.retain(|name, _| !expired_days.iter().any(|day| day == day_of_key(name)));
+        data.retain(|name, _| !expired_days.iter().any(|day| day == day_from_key_name(name)));
         let (api, name) = (owned.secrets(), secret.name_any());
         let params = PostParams::default();
         let request = api.replace(&name, &params, &secret);
@@ -179,7 +179,7 @@ fn merge(keys: &mut PrivateKeys, previous: &PrivateKeys) -> bool {
         if keys.values().any(|existing| existing == key) {
             continue;
         }
-        let unique_name = public_key(key).map(|public| key_name(day_of_key(name), &public));
+        let unique_name = public_key(key).map(|public| key_name(day_from_key_name(name), &public));
         let name = match keys.contains_key(name) {
             true => unique_name,
             false => Some(name.clone()),
@@ -194,11 +194,11 @@ fn merge(keys: &mut PrivateKeys, previous: &PrivateKeys) -> bool {
 
 /// Returns which of today and tomorrow have no key.
 fn missing_days<'a>(existing: impl Iterator<Item = &'a str>, now: Timestamp) -> Vec<String> {
-    let existing: BTreeSet<&str> = existing.map(day_of_key).collect();
+    let existing: BTreeSet<&str> = existing.map(day_from_key_name).collect();
     let tomorrow = now
         .checked_add(SignedDuration::from_hours(24))
         .unwrap_or(now);
-    let required = [now, tomorrow].map(day);
+    let required = [now, tomorrow].map(format_day);
     required
         .into_iter()
         .filter(|day| !existing.contains(day.as_str()))

@@ -57,8 +57,8 @@ use contents::InventoryParams;
 use domicile_api::conditions::reasons;
 use domicile_api::store_backup::{Backup, BackupStatus, Restore};
 use domicile_api::{PrivacyDataStore, labels, names};
-use domicile_backup::bucket::Bucket;
-use domicile_backup::place::{RECIPIENTS, show_recipients};
+use domicile_backup::bucket::BackupBucket;
+use domicile_backup::place::{RECIPIENTS_FILE, format_recipients};
 use domicile_backup::retention;
 use domicile_ledger::failure::Failure;
 use domicile_rules::schedule::longest_pause;
@@ -483,7 +483,7 @@ async fn refresh_catalog(
     status: &BackupStatus,
     now: Timestamp,
 ) -> Result<RefreshResult, Failure> {
-    let bucket = Bucket::open(&target.folder, &target.credentials.access)?;
+    let bucket = BackupBucket::open(&target.folder, &target.credentials.access)?;
     let progress = match &status.wanted {
         Some(requested) => {
             let late = wanted::is_late(requested, now);
@@ -505,7 +505,7 @@ async fn escrow_keys(
     keys: &BackupKeys,
     workflows: &[WorkflowKeySet],
 ) -> Result<(), String> {
-    let bucket = Bucket::open(&target.folder, &target.credentials.access).map_err(|e| e.detail)?;
+    let bucket = BackupBucket::open(&target.folder, &target.credentials.access).map_err(|e| e.detail)?;
     let upload = catalog.key_escrow.upload_missing(&bucket, recipient, keys, workflows);
     let upload = tokio::time::timeout(BUCKET_TIMEOUT, upload).await;
     upload.unwrap_or_else(|_| {
@@ -535,11 +535,11 @@ async fn update_instance_secret(
     // The health check reports an invalid schedule.
     let interval_days = longest_pause(&spec.schedule, now).ok();
     let keep_days = u32::try_from(spec.keep_days).unwrap_or(u32::MAX);
-    folder.gone_after_days = interval_days.map(|interval_days| retention::gone_after_days(keep_days, interval_days));
-    folder.oldest_day = oldest.map(retention::day);
+    folder.gone_after_days = interval_days.map(|interval_days| retention::residue_days(keep_days, interval_days));
+    folder.oldest_day = oldest.map(retention::format_day);
     let mut files = secret::bucket_files(&folder, &target.credentials)?;
-    let recipients = show_recipients(&keys.recipients(now));
-    files.insert(RECIPIENTS.to_owned(), recipients.into_bytes());
+    let recipients = format_recipients(&keys.recipients(now));
+    files.insert(RECIPIENTS_FILE.to_owned(), recipients.into_bytes());
     let secret = names::backup_secret(owned.name());
     let written = secret::put(owned, store, &secret, files).await?;
     if written.changed {
@@ -568,7 +568,7 @@ async fn prune_expired(
     let oldest = oldest.map(|oldest| oldest.min(window_start));
     let work = async {
         let bucket =
-            Bucket::open(&target.folder, &target.credentials.access).map_err(|e| e.detail)?;
+            BackupBucket::open(&target.folder, &target.credentials.access).map_err(|e| e.detail)?;
         let deleted = catalog.delete_expired(&bucket).await;
         // Destroy the keys even if the deletion failed. Without the keys, the objects and any
         // copies of them are unreadable.

@@ -6,9 +6,9 @@
 use domicile_api::conditions::reasons;
 use domicile_api::store_backup::{Restore, RestoreRecord};
 use domicile_api::{BackupLocation, PrivacyDataStore, RightsWorkflow, labels, names};
-use domicile_backup::backups::Moment;
-use domicile_backup::erased::{Row, Rows, UNWRITTEN};
-use domicile_backup::order::{ORDER, Order};
+use domicile_backup::backups::RecoveryTarget;
+use domicile_backup::erased::{JournalRow, JournalBatch, UNARCHIVED_ROWS_FILE};
+use domicile_backup::order::{RESTORE_REQUEST_FILE, RestoreRequest};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{
     ContainerState, ContainerStateRunning, ContainerStateTerminated, Pod, Secret,
@@ -75,7 +75,7 @@ pub async fn cancel_outdated(
         let (labels, owners) = (existing.labels(), existing.owner_references());
         owned.check_ownership("Secret", &name, labels, owners).is_ok()
     });
-    let request = Order::new(
+    let request = RestoreRequest::new(
         restore,
         (owned.namespace(), owned.name()),
         &store.spec.database,
@@ -85,7 +85,7 @@ pub async fn cancel_outdated(
     let differs = |existing: &Secret| {
         // Secrets from earlier releases do not record the location.
         let location = secret_value(existing, LOCATION_KEY);
-        secret_value(existing, ORDER) != request.as_deref()
+        secret_value(existing, RESTORE_REQUEST_FILE) != request.as_deref()
             || location.is_some_and(|recorded| recorded != restore.location_ref.name.as_bytes())
     };
     let matches_spec = existing.as_ref().is_some_and(|existing| !differs(existing));
@@ -112,11 +112,11 @@ async fn invalidate_secret(
     name: &str,
     existing: &Secret,
 ) -> anyhow::Result<()> {
-    let (Some(request), Some(rows)) = (secret_value(existing, ORDER), secret_value(existing, UNWRITTEN)) else {
+    let (Some(request), Some(rows)) = (secret_value(existing, RESTORE_REQUEST_FILE), secret_value(existing, UNARCHIVED_ROWS_FILE)) else {
         return secret::remove(owned, name).await;
     };
     // Without the bucket configuration, no restore can start.
-    let remaining = [(ORDER, request), (UNWRITTEN, rows)];
+    let remaining = [(RESTORE_REQUEST_FILE, request), (UNARCHIVED_ROWS_FILE, rows)];
     let remaining = remaining.map(|(name, bytes)| (name.to_owned(), bytes.to_vec()));
     secret::put(owned, store, name, remaining.into()).await?;
     Ok(())
@@ -137,11 +137,11 @@ pub async fn prepare(
     if let Some(untargeted) = missing_target_problem(store, restore, workflows) {
         return Ok(Err(untargeted));
     }
-    let request = match Order::new(restore, (namespace, owned.name()), &store.spec.database) {
+    let request = match RestoreRequest::new(restore, (namespace, owned.name()), &store.spec.database) {
         Ok(request) => request,
         Err(message) => return Ok(Err(problem(reasons::INVALID, message))),
     };
-    if let Some(message) = future_target_error(request.moment, Timestamp::now()) {
+    if let Some(message) = future_target_error(request.recovery_target, Timestamp::now()) {
         return Ok(Err(problem(reasons::INVALID, message)));
     }
     let name = &restore.location_ref.name;
@@ -180,10 +180,10 @@ pub async fn prepare(
     }
     let mut files = secret::bucket_files(&folder, &credentials)?;
     let existing = observed.secret.as_ref();
-    let earlier = existing.and_then(|existing| serde_json::from_slice::<Order>(secret_value(existing, ORDER)?).ok());
+    let earlier = existing.and_then(|existing| serde_json::from_slice::<RestoreRequest>(secret_value(existing, RESTORE_REQUEST_FILE)?).ok());
     let same_source = earlier.is_some_and(|earlier| earlier.store == request.store);
     let saved_entries = existing.filter(|_| same_source);
-    let saved_entries = saved_entries.and_then(|existing| Some(secret_value(existing, UNWRITTEN)?.to_vec()));
+    let saved_entries = saved_entries.and_then(|existing| Some(secret_value(existing, UNARCHIVED_ROWS_FILE)?.to_vec()));
     let unarchived = match observed.matches_spec || (source_namespace, source_store) == (namespace, owned.name()) {
         // Erasures since the Secret was written also ran on this store. A store that is restored
         // under its old name has no source store left to query.
@@ -196,10 +196,10 @@ pub async fn prepare(
         },
     };
     match unarchived {
-        Ok(rows) => files.extend(rows.map(|rows| (UNWRITTEN.to_owned(), rows))),
+        Ok(rows) => files.extend(rows.map(|rows| (UNARCHIVED_ROWS_FILE.to_owned(), rows))),
         Err(problem) => return Ok(Err(problem)),
     }
-    files.insert(ORDER.to_owned(), serde_json::to_vec(&request)?);
+    files.insert(RESTORE_REQUEST_FILE.to_owned(), serde_json::to_vec(&request)?);
     files.insert(LOCATION_KEY.to_owned(), name.clone().into_bytes());
     let secret = names::restore_secret(owned.name());
     secret::put(owned, store, &secret, files).await?;
@@ -242,11 +242,11 @@ fn merge_journal_entries(saved: Option<Vec<u8>>, rows: Option<Vec<u8>>) -> serde
         return Ok(saved.or(rows));
     };
     let (mut merged, saved) = (
-        serde_json::from_slice::<Rows>(rows)?,
-        serde_json::from_slice::<Rows>(saved)?,
+        serde_json::from_slice::<JournalBatch>(rows)?,
+        serde_json::from_slice::<JournalBatch>(saved)?,
     );
-    let is_new = |row: &Row| merged.rows.iter().all(|other| other.id != row.id);
-    let additional: Vec<Row> = saved.rows.into_iter().filter(is_new).collect();
+    let is_new = |row: &JournalRow| merged.rows.iter().all(|other| other.id != row.id);
+    let additional: Vec<JournalRow> = saved.rows.into_iter().filter(is_new).collect();
     merged.rows.extend(additional);
     serde_json::to_vec(&merged).map(Some)
 }
@@ -257,8 +257,8 @@ fn secret_value<'a>(secret: &'a Secret, name: &str) -> Option<&'a [u8]> {
 
 /// Returns an error message if the recovery target is in the future. Such a target would restore to
 /// the latest commit, possibly including the change that the user wants to undo.
-fn future_target_error(target: Moment, now: Timestamp) -> Option<String> {
-    let Moment::Time(at) = target else {
+fn future_target_error(target: RecoveryTarget, now: Timestamp) -> Option<String> {
+    let RecoveryTarget::Time(at) = target else {
         return None;
     };
     (at > now).then(|| {
@@ -381,10 +381,10 @@ mod tests {
     fn rejects_recovery_target_in_the_future() {
         let now: Timestamp = "2026-11-22T09:41:00Z".parse().unwrap();
         let soon = now + SignedDuration::from_hours(8);
-        let message = future_target_error(Moment::Time(soon), now).unwrap();
+        let message = future_target_error(RecoveryTarget::Time(soon), now).unwrap();
         assert!(message.contains("2026-11-22T09:41:00Z"), "{message}");
-        assert_eq!(future_target_error(Moment::Time(now), now), None);
-        assert_eq!(future_target_error(Moment::Latest, now), None);
+        assert_eq!(future_target_error(RecoveryTarget::Time(now), now), None);
+        assert_eq!(future_target_error(RecoveryTarget::Latest, now), None);
     }
 
     #[test]

@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use domicile_api::{RightsWorkflow, names};
-use domicile_backup::bucket::Bucket;
-use domicile_backup::layout::{self, KEYS, WORKFLOW_KEYS};
+use domicile_backup::bucket::BackupBucket;
+use domicile_backup::layout::{self, KEYS_DIR, WORKFLOW_KEYS_DIR};
 use domicile_backup::retention;
 use domicile_shared::sealing::{public_half, seal};
 use jiff::Timestamp;
@@ -89,7 +89,7 @@ impl KeyEscrow {
     /// Returns an error message if the recipient is invalid or a bucket request fails.
     pub async fn upload_missing(
         &mut self,
-        bucket: &Bucket,
+        bucket: &BackupBucket,
         recipient: Option<&str>,
         keys: &BackupKeys,
         workflows: &[WorkflowKeySet],
@@ -100,7 +100,7 @@ impl KeyEscrow {
         };
         if self.object_names.is_none() {
             let mut escrowed = BTreeSet::new();
-            for prefix in [KEYS, WORKFLOW_KEYS] {
+            for prefix in [KEYS_DIR, WORKFLOW_KEYS_DIR] {
                 let listed = bucket.list(prefix, "").await;
                 let listed =
                     listed.map_err(|e| format!("failed to list recovery keys: {}", e.detail))?;
@@ -130,7 +130,7 @@ impl KeyEscrow {
     /// that their workflow has destroyed.
     pub async fn expire(
         &mut self,
-        bucket: &Bucket,
+        bucket: &BackupBucket,
         workflows: &[WorkflowKeySet],
         oldest: Option<Timestamp>,
     ) -> Result<(), String> {
@@ -151,7 +151,7 @@ fn backup_key_objects(keys: &BackupKeys) -> Result<BTreeMap<String, &[u8]>, Stri
     let mut objects = BTreeMap::new();
     for (day, private) in keys.private_keys_by_day() {
         let text = std::str::from_utf8(private).map_err(|e| e.to_string())?;
-        objects.insert(layout::key(day, &public_half(text)?), private);
+        objects.insert(layout::daily_key_path(day, &public_half(text)?), private);
     }
     Ok(objects)
 }
@@ -160,7 +160,7 @@ fn workflow_key_objects(workflows: &[WorkflowKeySet]) -> impl Iterator<Item = (S
     workflows.iter().flat_map(|key_set| {
         let entries = key_set.keys.iter();
         entries.map(|(name, key)| {
-            let name = layout::workflow_key(&key_set.name, &key_set.set_id, name);
+            let name = layout::workflow_key_path(&key_set.name, &key_set.set_id, name);
             (name, key.as_slice())
         })
     })
@@ -171,16 +171,16 @@ fn expired_objects(
     workflows: &[WorkflowKeySet],
     oldest: Option<Timestamp>,
 ) -> Vec<String> {
-    let days = escrowed.iter().filter_map(|name| layout::key_day(name));
+    let days = escrowed.iter().filter_map(|name| layout::day_from_key_path(name));
     let days: BTreeSet<&str> = days.collect();
-    let days = oldest.map(|oldest| retention::expired(days.into_iter(), oldest));
+    let days = oldest.map(|oldest| retention::expired_key_days(days.into_iter(), oldest));
     let days: BTreeSet<&str> = days.into_iter().flatten().collect();
-    let first = oldest.map(retention::day);
+    let first = oldest.map(retention::format_day);
     let is_expired = |name: &&String| {
-        if let Some(day) = layout::key_day(name) {
+        if let Some(day) = layout::day_from_key_path(name) {
             return days.contains(day);
         }
-        let Some((workflow, set, key)) = layout::workflow_key_parts(name) else {
+        let Some((workflow, set, key)) = layout::parse_workflow_key_path(name) else {
             return false;
         };
         let Some(day) = key.strip_prefix(DAILY_KEY_PREFIX) else {
@@ -215,7 +215,7 @@ mod tests {
                 .into(),
             has_lost_keys,
         };
-        let name = |key: &str| layout::workflow_key("readers", "a", key);
+        let name = |key: &str| layout::workflow_key_path("readers", "a", key);
         let escrowed: BTreeSet<String> = [
             name(HASH_KEY),
             name("epoch-2026-11-20"),

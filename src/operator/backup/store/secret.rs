@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use domicile_api::PrivacyDataStore;
 use domicile_api::rights_targets::files;
-use domicile_backup::place::{BackupFolder, PLACE, RESTING, Resting};
+use domicile_backup::place::{BackupDestination, DESTINATION_FILE, SUSPENDED_FILE, SuspendedBackups};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
@@ -21,10 +21,10 @@ use crate::store::build;
 pub type SecretFiles = BTreeMap<String, Vec<u8>>;
 
 /// Returns the files with the bucket configuration and credentials.
-pub fn bucket_files(folder: &BackupFolder, credentials: &ResolvedCredentials) -> anyhow::Result<SecretFiles> {
+pub fn bucket_files(folder: &BackupDestination, credentials: &ResolvedCredentials) -> anyhow::Result<SecretFiles> {
     let access = &credentials.access;
     let mut files = SecretFiles::from([
-        (PLACE.to_owned(), serde_json::to_vec(folder)?),
+        (DESTINATION_FILE.to_owned(), serde_json::to_vec(folder)?),
         (
             files::ACCESS_KEY_ID.to_owned(),
             access.key_id.clone().into(),
@@ -66,10 +66,10 @@ pub async fn suspend_uploads(
     };
     let files = existing.data.unwrap_or_default();
     let files = files.into_iter().map(|(name, bytes)| (name, bytes.0));
-    let Some(suspended) = Resting::of(&files.collect(), hold_wal_until) else {
+    let Some(suspended) = SuspendedBackups::from_secret_files(&files.collect(), hold_wal_until) else {
         return remove(owned, name).await;
     };
-    let files = SecretFiles::from([(RESTING.to_owned(), serde_json::to_vec(&suspended)?)]);
+    let files = SecretFiles::from([(SUSPENDED_FILE.to_owned(), serde_json::to_vec(&suspended)?)]);
     put(owned, store, name, files).await?;
     Ok(())
 }

@@ -3,8 +3,8 @@
 //! A listing has upload times, not commit times. After a backlog, the segments before a hole were uploaded later than the commits inside
 //! the hole were made, and a listing cannot tell that case from any other. Upload times therefore never bound a range before a hole.
 
-use domicile_backup::backups::Done;
-use domicile_backup::extent::Extent;
+use domicile_backup::backups::BaseBackup;
+use domicile_backup::extent::WalSummary;
 use domicile_backup::layout::Lsn;
 use jiff::Timestamp;
 
@@ -18,17 +18,17 @@ pub struct RestorableSpan {
 }
 
 /// Returns the ranges that the base backups of one lineage can restore, the earliest first.
-pub(super) fn restorable_spans(wal: &Extent, backups: &[&Done]) -> Vec<RestorableSpan> {
+pub(super) fn restorable_spans(wal: &WalSummary, backups: &[&BaseBackup]) -> Vec<RestorableSpan> {
     let mut backups = backups.to_vec();
     backups.sort_by_key(|backup| backup.end);
     let mut spans: Vec<(Lsn, RestorableSpan)> = Vec::new();
     for backup in backups {
-        let Some((end, uploaded_at)) = wal.reach(backup.start).filter(|(at, _)| *at >= backup.end) else {
+        let Some((end, uploaded_at)) = wal.contiguous_end(backup.start).filter(|(at, _)| *at >= backup.end) else {
             continue;
         };
         let from = backup.finished_at;
         // Commits from before a backup began precede its end LSN. `finished_at` is no such bound: it includes the wait for the archiver.
-        let to = match wal.gap(backup.start) {
+        let to = match wal.first_gap(backup.start) {
             Some(_) => backup.begun_at,
             None => uploaded_at.max(from),
         };
@@ -49,7 +49,7 @@ pub(super) fn restorable_spans(wal: &Extent, backups: &[&Done]) -> Vec<Restorabl
 #[cfg(test)]
 mod tests {
     use domicile_backup::bucket::BucketObject;
-    use domicile_backup::layout::{LogObject, segment_name};
+    use domicile_backup::layout::{WalObject, segment_name};
 
     use super::*;
 
@@ -67,8 +67,8 @@ mod tests {
     }
 
     /// A base backup within one segment, which takes an hour.
-    fn backup(segment: u64, start_hour: i64) -> Done {
-        Done {
+    fn backup(segment: u64, start_hour: i64) -> BaseBackup {
+        BaseBackup {
             id: segment.to_string(),
             begun_at: at(start_hour),
             finished_at: at(start_hour + 1),
@@ -83,18 +83,18 @@ mod tests {
     }
 
     /// Segments 1 to `last`, all uploaded at hour 20, after a backlog.
-    fn archive(last: u64, missing: Option<u64>) -> Extent {
-        let mut wal = Extent::new(SEGMENT_BYTES);
+    fn archive(last: u64, missing: Option<u64>) -> WalSummary {
+        let mut wal = WalSummary::new(SEGMENT_BYTES);
         for number in (1..=last).filter(|number| Some(*number) != missing) {
-            let object = LogObject {
+            let object = WalObject {
                 term: 1,
                 file: segment_name(1, number, SEGMENT_BYTES),
-                upto: None,
+                partial_len: None,
             };
             wal.add(&BucketObject {
                 name: object.name(),
                 bytes: 1,
-                written: at(20),
+                last_modified: at(20),
             });
         }
         wal
@@ -103,7 +103,7 @@ mod tests {
     #[test]
     fn range_before_gap_ends_at_start_of_last_base_backup() {
         let (first, second) = (backup(1, 1), backup(3, 10));
-        let spans = |wal: Extent| restorable_spans(&wal, &[&second, &first]);
+        let spans = |wal: WalSummary| restorable_spans(&wal, &[&second, &first]);
         assert_eq!(spans(archive(6, None)), [span(2, 20)]);
         // The hole is next to the end of the archive, or far from it.
         for last in [6, 100] {

@@ -10,8 +10,8 @@ use domicile_api::backup_location::BucketSeen;
 use domicile_api::conditions::{self, reasons};
 use domicile_api::residency_policy::Data;
 use domicile_api::{BackupLocation, PrivacyDataStore, labels};
-use domicile_backup::layout::store_folder;
-use domicile_backup::place::BackupFolder;
+use domicile_backup::layout::store_dir;
+use domicile_backup::place::BackupDestination;
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{Api, ResourceExt};
@@ -25,7 +25,7 @@ use crate::common::policy_use::{Problem, PolicyUsage};
 #[derive(Clone, Debug)]
 pub struct BackupTarget {
     /// The store's directory in the bucket.
-    pub folder: BackupFolder,
+    pub folder: BackupDestination,
     pub credentials: ResolvedCredentials,
     /// The bucket's Region.
     pub region: String,
@@ -98,8 +98,8 @@ pub async fn resolve(
 
 /// Returns a store's directory in a location's bucket.
 #[must_use]
-pub fn folder_for_store(location: &BackupLocation, namespace: &str, store: &str) -> Option<BackupFolder> {
-    look::location_folder(location, &store_folder(None, namespace, store))
+pub fn folder_for_store(location: &BackupLocation, namespace: &str, store: &str) -> Option<BackupDestination> {
+    look::location_folder(location, &store_dir(None, namespace, store))
 }
 
 fn transient_rejection(reason: &'static str, message: String) -> TargetRejection {
