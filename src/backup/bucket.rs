@@ -11,7 +11,7 @@ use jiff::Timestamp;
 
 use domicile_buckets::http::Http;
 use domicile_buckets::{Element, Fault, Next, ObjectPath, Question, Store, Version};
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 use crate::place::{self, BucketCredentials};
 
@@ -57,7 +57,7 @@ pub struct ObjectPager<'b> {
 
 impl ObjectPager<'_> {
     /// Returns the next page of objects in key order, or `None` after the last page.
-    pub async fn next_page(&mut self) -> Result<Option<Vec<BucketObject>>, Failure> {
+    pub async fn next_page(&mut self) -> Result<Option<Vec<BucketObject>>, TargetError> {
         let Some(token) = &self.next_token else {
             return Ok(None);
         };
@@ -80,9 +80,9 @@ impl ObjectPager<'_> {
     }
 }
 
-fn invalid_listing_error() -> Failure {
-    Failure::new(
-        Reason::Protocol,
+fn invalid_listing_error() -> TargetError {
+    TargetError::new(
+        FailureReason::Protocol,
         "failed to parse the object listing returned by the object store",
     )
 }
@@ -90,7 +90,7 @@ fn invalid_listing_error() -> Failure {
 impl BackupBucket {
     /// Creates a handle to a store's backup prefix. Fails if the endpoint or the CA bundle is
     /// invalid.
-    pub fn open(config: &place::BackupDestination, access: &BucketCredentials) -> Result<Self, Failure> {
+    pub fn open(config: &place::BackupDestination, access: &BucketCredentials) -> Result<Self, TargetError> {
         let key = (access.key_id.as_str(), access.secret.as_str());
         let http = Http::new(access.ca.as_deref(), CONNECT_TIMEOUT, RESPONSE_TIMEOUT)?;
         Ok(Self {
@@ -109,7 +109,7 @@ impl BackupBucket {
     }
 
     /// Returns an object's content and ETag, or `None` if the object does not exist.
-    pub async fn get_with_etag(&self, name: &str) -> Result<Option<(Vec<u8>, String)>, Failure> {
+    pub async fn get_with_etag(&self, name: &str) -> Result<Option<(Vec<u8>, String)>, TargetError> {
         let name = format!("{}{name}", self.prefix);
         Ok(self.client.tagged(&name).await?)
     }
@@ -121,7 +121,7 @@ impl BackupBucket {
         name: &str,
         etag: Option<&str>,
         bytes: impl Into<Bytes>,
-    ) -> Result<bool, Failure> {
+    ) -> Result<bool, TargetError> {
         let name = format!("{}{name}", self.prefix);
         Ok(self.client.exchange(&name, etag, &bytes.into()).await?)
     }
@@ -133,14 +133,14 @@ impl BackupBucket {
     }
 
     /// Writes an object, replacing any object of the same name.
-    pub async fn put(&self, name: &str, bytes: impl Into<Bytes>) -> Result<(), Failure> {
+    pub async fn put(&self, name: &str, bytes: impl Into<Bytes>) -> Result<(), TargetError> {
         let name = format!("{}{name}", self.prefix);
         Ok(self.client.put(&name, &bytes.into()).await?)
     }
 
     /// Returns an object's content, or `None` if the object does not exist. Fails if it is larger
     /// than `max_bytes`.
-    pub async fn get(&self, name: &str, max_bytes: usize) -> Result<Option<Vec<u8>>, Failure> {
+    pub async fn get(&self, name: &str, max_bytes: usize) -> Result<Option<Vec<u8>>, TargetError> {
         let key = format!("{}{name}", self.prefix);
         let mut stream = match self.client.read(Question::object(&key, READ_OPERATION)).await {
             Err(error) if error.is_gone() => return Ok(None),
@@ -150,7 +150,7 @@ impl BackupBucket {
         while let Some(chunk) = stream.next().await? {
             if bytes.len() + chunk.len() > max_bytes {
                 let message = format!("object {name} exceeds the size limit of {max_bytes} bytes");
-                return Err(Failure::new(Reason::Protocol, message));
+                return Err(TargetError::new(FailureReason::Protocol, message));
             }
             bytes.extend_from_slice(&chunk);
         }
@@ -159,7 +159,7 @@ impl BackupBucket {
 
     /// Lists the objects whose names start with `prefix` and sort after `start_after`, in key
     /// order. For long listings, [`BackupBucket::list_pages`] uses less memory.
-    pub async fn list(&self, prefix: &str, start_after: &str) -> Result<Vec<BucketObject>, Failure> {
+    pub async fn list(&self, prefix: &str, start_after: &str) -> Result<Vec<BucketObject>, TargetError> {
         let (mut objects, mut pages) = (Vec::new(), self.list_pages(prefix, start_after));
         while let Some(mut page) = pages.next_page().await? {
             objects.append(&mut page);
@@ -179,7 +179,7 @@ impl BackupBucket {
     }
 
     /// Lists the directories directly below `parent`, each with a trailing slash.
-    pub async fn list_dirs(&self, parent: &str) -> Result<Vec<String>, Failure> {
+    pub async fn list_dirs(&self, parent: &str) -> Result<Vec<String>, TargetError> {
         let prefix = format!("{}{parent}", self.prefix);
         let query = [("prefix", prefix.as_str()), ("delimiter", "/")];
         let (mut dirs, mut next_token) = (Vec::new(), Some(String::new()));
@@ -196,7 +196,7 @@ impl BackupBucket {
         Ok(dirs)
     }
 
-    async fn fetch_page(&self, query: &[(&str, &str)], token: &str) -> Result<ListPage, Failure> {
+    async fn fetch_page(&self, query: &[(&str, &str)], token: &str) -> Result<ListPage, TargetError> {
         let mut query = query.to_vec();
         query.extend([("list-type", "2"), ("encoding-type", "url")]);
         if !token.is_empty() {
@@ -226,7 +226,7 @@ impl BackupBucket {
     /// Deletes objects, including all of their versions. Returns the names of the objects that
     /// remain, for example because of Object Lock. After an error, some objects may already be
     /// deleted.
-    pub async fn delete(&self, names: &[String]) -> Result<Vec<String>, Failure> {
+    pub async fn delete(&self, names: &[String]) -> Result<Vec<String>, TargetError> {
         // The futures are collected in a `Vec` instead of built by a closure, so that the returned
         // future is `Send`.
         let mut requests = Vec::new();
@@ -240,7 +240,7 @@ impl BackupBucket {
             versions.extend(result?);
         }
         let versions: Vec<&Version> = versions.iter().collect();
-        let undeleted = self.client.delete(&versions).await.map_err(Failure::from)?;
+        let undeleted = self.client.delete(&versions).await.map_err(TargetError::from)?;
         let mut undeleted: Vec<String> = undeleted
             .into_iter()
             .filter(|(_, code)| code != "NoSuchKey" && code != "NoSuchVersion")

@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-pub use domicile_ledger::erased::Erased;
+pub use domicile_ledger::erased::ErasureJournalEntry;
 
 /// The journal table in the application database.
 pub const JOURNAL_TABLE: &str = "domicile.erased";
@@ -50,7 +50,7 @@ pub struct JournalBatch {
 pub struct JournalRow {
     /// The row's ID in the journal table.
     pub id: Uuid,
-    /// An encrypted [`Erased`].
+    /// An encrypted [`ErasureJournalEntry`].
     #[serde(with = "base64_text")]
     pub sealed: Vec<u8>,
 }

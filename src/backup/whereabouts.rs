@@ -7,7 +7,7 @@
 use domicile_api::backup_location::BucketSeen;
 use domicile_api::region::BucketWitnesses;
 use domicile_buckets::{Element, Question, Store, location};
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// The result of inspecting a bucket's configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,7 +30,7 @@ const ARCHIVE_STORAGE_CLASSES: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
 ///
 /// Fails if the object store is unreachable, the bucket does not exist, or the credentials are
 /// rejected.
-pub async fn inspect_bucket(client: &Store, backup_prefix: &str) -> Result<BucketInspection, Failure> {
+pub async fn inspect_bucket(client: &Store, backup_prefix: &str) -> Result<BucketInspection, TargetError> {
     let mut inspection = BucketInspection::default();
     let region = get_subresource(client, "location", GET_LOCATION, &mut inspection.denied).await?;
     inspection.observed.region = region.as_ref().and_then(location).map(str::to_owned);
@@ -46,7 +46,7 @@ pub async fn inspect_bucket(client: &Store, backup_prefix: &str) -> Result<Bucke
     inspection.observed.lock_days = lock.as_ref().and_then(lock_days);
     let rules = match get_subresource(client, "lifecycle", GET_LIFECYCLE, &mut inspection.denied).await {
         // Some object stores do not support lifecycle rules, and return an unrelated response.
-        Err(failure) if failure.reason == Reason::Protocol => None,
+        Err(failure) if failure.reason == FailureReason::Protocol => None,
         rules => rules?,
     };
     if let Some(rules) = rules {
@@ -67,7 +67,7 @@ async fn get_subresource(
     subresource: &str,
     operation: &'static str,
     denied: &mut Vec<&'static str>,
-) -> Result<Option<Element>, Failure> {
+) -> Result<Option<Element>, TargetError> {
     match client.ask(Question::get(&[(subresource, "")], operation)).await {
         Ok(response) => Ok(Some(response)),
         Err(error) if error.code == "AccessDenied" => {
@@ -75,7 +75,7 @@ async fn get_subresource(
             Ok(None)
         }
         // The setting is not configured, or the object store does not support it.
-        Err(error) if error.failure.reason == Reason::Refused => Ok(None),
+        Err(error) if error.failure.reason == FailureReason::Refused => Ok(None),
         Err(error) => Err(error.failure),
     }
 }

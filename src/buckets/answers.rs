@@ -5,7 +5,7 @@
 
 use crate::fault::Fault;
 use crate::xml::Element;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Root element of an object listing.
 const OBJECTS: &str = "ListBucketResult";
@@ -67,14 +67,14 @@ pub fn accept(
             let words = format!("the object store does not support the request to {doing}");
             return Err(Fault {
                 code: "NotImplemented".into(),
-                failure: Failure::new(Reason::Refused, words),
+                failure: TargetError::new(FailureReason::Refused, words),
             });
         }
     }
     let words = format!(
         "the endpoint returned a response that is not for bucket {bucket}; check the endpoint URL"
     );
-    Err(Failure::new(Reason::Protocol, words).perhaps_done().into())
+    Err(TargetError::new(FailureReason::Protocol, words).mark_maybe_applied().into())
 }
 
 /// Converts a version listing of Google Cloud Storage to the S3 format.
@@ -123,7 +123,7 @@ mod tests {
                 let fault = accepted(another, what, true).err().unwrap();
                 assert_eq!(
                     fault.failure.reason,
-                    Reason::Protocol,
+                    FailureReason::Protocol,
                     "{another} for {what}"
                 );
             }
@@ -135,7 +135,7 @@ mod tests {
         let list = "<ListBucketResult><Name>photos</Name><Contents/></ListBucketResult>";
         for what in UNKNOWN {
             let fault = accepted(list, what, false).err().unwrap();
-            assert!(fault.is_unknown() && fault.failure.reason == Reason::Refused);
+            assert!(fault.is_unknown() && fault.failure.reason == FailureReason::Refused);
         }
         assert!(!accepted(list, "uploads", false).err().unwrap().is_unknown());
         let of_others = list.replace("photos", "mails");

@@ -13,7 +13,7 @@ use rusty_s3::Method;
 
 use crate::fault::Fault;
 use crate::store::{Question, Store};
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Size limit of an object that is read with its ETag.
 const MOST: usize = 1 << 20;
@@ -25,8 +25,8 @@ impl Store {
         let request = self.request(question)?;
         let reply = self.http().ask_at_most(request, MOST).await?;
         let reply = reply.ok_or_else(|| {
-            Failure::new(
-                Reason::Protocol,
+            TargetError::new(
+                FailureReason::Protocol,
                 "the object exceeds the size limit of 1 MiB",
             )
         })?;
@@ -38,8 +38,8 @@ impl Store {
         }
         let tag = reply.headers.get(ETAG).and_then(|tag| tag.to_str().ok());
         let tag = tag.ok_or_else(|| {
-            Failure::new(
-                Reason::Protocol,
+            TargetError::new(
+                FailureReason::Protocol,
                 "the object store returned the object without an ETag header",
             )
         })?;

@@ -6,7 +6,7 @@ use reqwest::StatusCode;
 
 use crate::region::region_name;
 use crate::xml::Element;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// A failed S3 request.
 #[derive(Clone, Debug)]
@@ -14,17 +14,17 @@ pub struct Fault {
     /// The S3 error code. Empty if the error did not come from the object store.
     pub code: String,
     /// The classified failure.
-    pub failure: Failure,
+    pub failure: TargetError,
 }
 
-impl From<Failure> for Fault {
-    fn from(failure: Failure) -> Self {
+impl From<TargetError> for Fault {
+    fn from(failure: TargetError) -> Self {
         let code = String::new();
         Self { code, failure }
     }
 }
 
-impl From<Fault> for Failure {
+impl From<Fault> for TargetError {
     fn from(fault: Fault) -> Self {
         fault.failure
     }
@@ -86,8 +86,8 @@ pub fn fault(status: StatusCode, answer: &Element, asked: Asked<'_>) -> Fault {
         || message.starts_with("Request is not valid yet")
         || message.starts_with("Request is not yet valid");
     let (reason, words) = match code {
-        "RequestTimeTooSkewed" | "RequestExpired" => (Reason::Credentials, clock()),
-        "AccessDenied" if late => (Reason::Credentials, clock()),
+        "RequestTimeTooSkewed" | "RequestExpired" => (FailureReason::Credentials, clock()),
+        "AccessDenied" if late => (FailureReason::Credentials, clock()),
         "InvalidAccessKeyId"
         | "SignatureDoesNotMatch"
         | "InvalidToken"
@@ -95,40 +95,40 @@ pub fn fault(status: StatusCode, answer: &Element, asked: Asked<'_>) -> Fault {
         | "InvalidSecurity"
         | "AccountProblem"
         | "NotSignedUp" => (
-            Reason::Credentials,
+            FailureReason::Credentials,
             "the object store rejected the credentials; check the access key ID and the secret access key".to_owned(),
         ),
-        "NoSuchBucket" => (Reason::Missing, format!("bucket {bucket} does not exist")),
+        "NoSuchBucket" => (FailureReason::Missing, format!("bucket {bucket} does not exist")),
         "AuthorizationHeaderMalformed"
         | "PermanentRedirect"
         | "TemporaryRedirect"
         | "IllegalLocationConstraintException" => {
-            (Reason::Missing, elsewhere(bucket, region, answer))
+            (FailureReason::Missing, elsewhere(bucket, region, answer))
         }
         "AuthorizationQueryParametersError" if answer.child("Region").is_some() => {
-            (Reason::Missing, elsewhere(bucket, region, answer))
+            (FailureReason::Missing, elsewhere(bucket, region, answer))
         }
         "InvalidObjectState" => (
-            Reason::Refused,
+            FailureReason::Refused,
             "the data subject's objects are in an archive storage class and cannot be read until they are restored in the object store"
                 .into(),
         ),
         "NotImplemented" | "MethodNotAllowed" => {
-            (Reason::Refused, format!("the object store does not support the request to {doing}"))
+            (FailureReason::Refused, format!("the object store does not support the request to {doing}"))
         }
-        code if is_busy(code) => (Reason::Unreachable, busy()),
-        _ if status.is_redirection() => (Reason::Missing, elsewhere(bucket, region, answer)),
+        code if is_busy(code) => (FailureReason::Unreachable, busy()),
+        _ if status.is_redirection() => (FailureReason::Missing, elsewhere(bucket, region, answer)),
         _ if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS => {
-            (Reason::Unreachable, busy())
+            (FailureReason::Unreachable, busy())
         }
         _ if status == StatusCode::FORBIDDEN => (
-            Reason::Refused,
+            FailureReason::Refused,
             format!(
                 "the access key is not permitted to {doing}; grant this permission on bucket {bucket}"
             ),
         ),
         _ => (
-            Reason::Refused,
+            FailureReason::Refused,
             format!(
                 "the object store rejected the request to {doing} (HTTP status {})",
                 status.as_u16()
@@ -137,7 +137,7 @@ pub fn fault(status: StatusCode, answer: &Element, asked: Asked<'_>) -> Fault {
     };
     Fault {
         code: code.to_owned(),
-        failure: Failure::new(reason, words),
+        failure: TargetError::new(reason, words),
     }
 }
 
@@ -165,7 +165,7 @@ fn elsewhere(bucket: &str, region: &str, answer: &Element) -> String {
 mod tests {
     use super::*;
 
-    fn understood(status: u16, body: &str) -> (Reason, String) {
+    fn understood(status: u16, body: &str) -> (FailureReason, String) {
         let asked = Asked {
             bucket: "photos",
             region: "us-east-1",
@@ -184,66 +184,66 @@ mod tests {
                 403,
                 "InvalidAccessKeyId",
                 "",
-                Reason::Credentials,
+                FailureReason::Credentials,
                 "access key",
             ),
             (
                 403,
                 "SignatureDoesNotMatch",
                 "",
-                Reason::Credentials,
+                FailureReason::Credentials,
                 "secret",
             ),
             (
                 403,
                 "AccessDenied",
                 "",
-                Reason::Refused,
+                FailureReason::Refused,
                 "s3:ListBucketVersions",
             ),
             (
                 403,
                 "AccessDenied",
                 "<Message>Request has expired</Message>",
-                Reason::Credentials,
+                FailureReason::Credentials,
                 "clock",
             ),
             (
                 403,
                 "RequestTimeTooSkewed",
                 "",
-                Reason::Credentials,
+                FailureReason::Credentials,
                 "clock",
             ),
-            (404, "NoSuchBucket", "", Reason::Missing, "photos"),
+            (404, "NoSuchBucket", "", FailureReason::Missing, "photos"),
             (
                 400,
                 "AuthorizationQueryParametersError",
                 "<Region>eu-west-1</Region>",
-                Reason::Missing,
+                FailureReason::Missing,
                 "in eu-west-1.",
             ),
             (
                 301,
                 "PermanentRedirect",
                 "",
-                Reason::Missing,
+                FailureReason::Missing,
                 "signingRegion",
             ),
-            (503, "SlowDown", "", Reason::Unreachable, "busy"),
-            (200, "InternalError", "", Reason::Unreachable, "busy"),
+            (503, "SlowDown", "", FailureReason::Unreachable, "busy"),
+            (200, "InternalError", "", FailureReason::Unreachable, "busy"),
             (
                 501,
                 "NotImplemented",
                 "",
-                Reason::Refused,
+                FailureReason::Refused,
                 "does not support the request to list objects",
             ),
             (
                 400,
                 "KeyTooLongError",
                 "<Key>secret</Key>",
-                Reason::Refused,
+                FailureReason::Refused,
                 "400",
             ),
         ] {
@@ -253,9 +253,9 @@ mod tests {
             assert!(!detail.contains("secret<"), "{detail}");
         }
         // Errors from a proxy in front of the object store.
-        assert_eq!(understood(502, "<html>").0, Reason::Unreachable);
-        assert_eq!(understood(307, "").0, Reason::Missing);
-        assert_eq!(understood(403, "").0, Reason::Refused);
+        assert_eq!(understood(502, "<html>").0, FailureReason::Unreachable);
+        assert_eq!(understood(307, "").0, FailureReason::Missing);
+        assert_eq!(understood(403, "").0, FailureReason::Refused);
         // An invalid region name is not included in the message.
         let strange = error("PermanentRedirect", "<Region>a b@example.org</Region>");
         assert!(!understood(301, &strange).1.contains("example"));

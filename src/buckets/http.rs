@@ -11,7 +11,7 @@ use reqwest::header::HeaderMap;
 use reqwest::{Client, RequestBuilder, Response, StatusCode};
 
 use crate::tls::{CA_FROM, tls_failure};
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Size limit of a buffered response. A listing of 1,000 objects takes about a tenth of it.
 pub const MOST_BYTES: usize = 16 << 20;
@@ -33,7 +33,7 @@ pub struct Stream {
 impl Stream {
     /// Returns the next chunk, or `None` at the end of the body. Fails on a timeout or a lost
     /// connection.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
+    pub async fn next(&mut self) -> Result<Option<Bytes>, TargetError> {
         let next = tokio::time::timeout(self.answer, self.response.chunk()).await;
         let next = next.map_err(|_| silent(self.answer))?;
         next.map_err(|e| failure(&e))
@@ -50,8 +50,8 @@ pub struct Http {
 impl Http {
     /// Creates a client that verifies the server's certificate against `ca` (PEM), or against the
     /// system roots if `ca` is `None`. Fails if the CA bundle is invalid.
-    pub fn new(ca: Option<&[u8]>, connect: Duration, answer: Duration) -> Result<Self, Failure> {
-        let unusable = |what: String| Failure::new(Reason::Credentials, what);
+    pub fn new(ca: Option<&[u8]>, connect: Duration, answer: Duration) -> Result<Self, TargetError> {
+        let unusable = |what: String| TargetError::new(FailureReason::Credentials, what);
         let tls = client_config(ca, None).map_err(unusable)?;
         let client = Client::builder()
             .tls_backend_preconfigured(tls)
@@ -71,12 +71,12 @@ impl Http {
 
     /// Sends a request and reads the whole response. Fails on a timeout, or if the body exceeds
     /// [`MAX_RESPONSE_BYTES`].
-    pub async fn ask(&self, request: RequestBuilder) -> Result<Reply, Failure> {
+    pub async fn ask(&self, request: RequestBuilder) -> Result<Reply, TargetError> {
         self.ask_within(request, self.answer).await
     }
 
     /// Sends a request and returns as soon as the response headers have arrived.
-    pub async fn begin(&self, request: RequestBuilder) -> Result<Stream, Failure> {
+    pub async fn begin(&self, request: RequestBuilder) -> Result<Stream, TargetError> {
         let begun = tokio::time::timeout(self.answer, request.send()).await;
         let response = begun.map_err(|_| silent(self.answer))?;
         let response = response.map_err(|e| failure(&e))?;
@@ -92,7 +92,7 @@ impl Http {
         &self,
         request: RequestBuilder,
         within: Duration,
-    ) -> Result<Reply, Failure> {
+    ) -> Result<Reply, TargetError> {
         let asked = tokio::time::timeout(within, read(request, MOST_BYTES)).await;
         let reply = asked.unwrap_or_else(|_| Err(silent(within)))?;
         reply.ok_or_else(|| {
@@ -100,7 +100,7 @@ impl Http {
                 "the server's response exceeds the size limit of {} MiB",
                 MOST_BYTES >> 20
             );
-            Failure::new(Reason::Protocol, words).perhaps_done()
+            TargetError::new(FailureReason::Protocol, words).mark_maybe_applied()
         })
     }
 
@@ -109,13 +109,13 @@ impl Http {
         &self,
         request: RequestBuilder,
         bytes: usize,
-    ) -> Result<Option<Reply>, Failure> {
+    ) -> Result<Option<Reply>, TargetError> {
         let asked = tokio::time::timeout(self.answer, read(request, bytes)).await;
         asked.unwrap_or_else(|_| Err(silent(self.answer)))
     }
 }
 
-async fn read(request: RequestBuilder, most: usize) -> Result<Option<Reply>, Failure> {
+async fn read(request: RequestBuilder, most: usize) -> Result<Option<Reply>, TargetError> {
     let mut response = request.send().await.map_err(|e| failure(&e))?;
     let status = response.status();
     let headers = std::mem::take(response.headers_mut());
@@ -134,28 +134,28 @@ async fn read(request: RequestBuilder, most: usize) -> Result<Option<Reply>, Fai
     Ok(Some(reply))
 }
 
-fn silent(within: Duration) -> Failure {
+fn silent(within: Duration) -> TargetError {
     let words = format!(
         "timed out after {}s waiting for the server to respond",
         within.as_secs_f32()
     );
-    Failure::new(Reason::Timeout, words).perhaps_done()
+    TargetError::new(FailureReason::Timeout, words).mark_maybe_applied()
 }
 
 /// Converts an error by its kind only, because its text contains the URL.
-fn failure(error: &reqwest::Error) -> Failure {
+fn failure(error: &reqwest::Error) -> TargetError {
     if let Some(failure) = tls_failure(error, CA_FROM) {
         return failure;
     }
     if error.is_connect() {
-        return Failure::new(Reason::Unreachable, "failed to connect to the server");
+        return TargetError::new(FailureReason::Unreachable, "failed to connect to the server");
     }
     if error.is_timeout() {
-        return Failure::new(
-            Reason::Timeout,
+        return TargetError::new(
+            FailureReason::Timeout,
             "timed out waiting for the server to respond",
         )
-        .perhaps_done();
+        .mark_maybe_applied();
     }
-    Failure::new(Reason::Unreachable, "the connection to the server was lost").perhaps_done()
+    TargetError::new(FailureReason::Unreachable, "the connection to the server was lost").mark_maybe_applied()
 }

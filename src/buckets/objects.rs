@@ -10,7 +10,7 @@ use rusty_s3::Method;
 use crate::fault::Fault;
 use crate::store::{Question, Store};
 use crate::xml::{Element, escape};
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Maximum number of versions per delete request and per listing page.
 pub const MANY: usize = 1000;
@@ -89,8 +89,8 @@ pub struct Upload {
 }
 
 fn unreadable() -> Fault {
-    Failure::new(
-        Reason::Protocol,
+    TargetError::new(
+        FailureReason::Protocol,
         "failed to parse the object listing returned by the object store",
     )
     .into()
@@ -220,7 +220,7 @@ impl Store {
             Ok(answer) if !answer.text_of("Status").is_empty() => {
                 let words = "the bucket is versioned, but the object store does not support listing object versions; erase the data \
                      subject's objects manually";
-                Err(Failure::new(Reason::Refused, words).into())
+                Err(TargetError::new(FailureReason::Refused, words).into())
             }
             Err(fault) if !fault.is_unknown() => Err(fault),
             _ => Ok(()),
@@ -287,7 +287,7 @@ impl Store {
             })
             .await;
         match deleted {
-            Err(fault) if fault.failure.reason == Reason::Refused => {
+            Err(fault) if fault.failure.reason == FailureReason::Refused => {
                 kept.insert(version.clone(), fault.code);
             }
             deleted => drop(deleted.map_err(perhaps)?),
@@ -397,11 +397,11 @@ fn take_error(
         return Ok(());
     }
     let words = "the object store failed to delete some objects and did not report which ones";
-    Err(Failure::new(Reason::Protocol, words).perhaps_done().into())
+    Err(TargetError::new(FailureReason::Protocol, words).mark_maybe_applied().into())
 }
 
 /// Marks the operation as possibly applied despite the error.
 fn perhaps(fault: Fault) -> Fault {
-    let failure = fault.failure.perhaps_done();
+    let failure = fault.failure.mark_maybe_applied();
     Fault { failure, ..fault }
 }

@@ -22,7 +22,7 @@ use crate::fault::{Asked, Fault, fault};
 use crate::http::{Http, Stream};
 use crate::objects::Version;
 use crate::xml::Element;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Validity of a signature. Object stores tolerate the same amount of clock skew.
 const SIGNED_FOR: u64 = 900;
@@ -96,10 +96,10 @@ impl Store {
         place: &ObjectStore,
         (key, secret): (&str, &str),
         http: Http,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, TargetError> {
         let (bucket, amazon) = bucket(place).ok_or_else(|| {
-            Failure::new(
-                Reason::Missing,
+            TargetError::new(
+                FailureReason::Missing,
                 "the object store endpoint is not a valid URL",
             )
         })?;
@@ -218,7 +218,7 @@ impl Store {
             // The object exists but is empty.
             Err(fault) if fault.code == "InvalidRange" => Ok(Some(true)),
             Err(fault) if fault.code == "NoSuchKey" => Ok(Some(false)),
-            Err(fault) if fault.failure.reason == Reason::Refused => {
+            Err(fault) if fault.failure.reason == FailureReason::Refused => {
                 if fault.code == "AccessDenied" {
                     self.may_read.store(false, Ordering::Relaxed);
                 }
@@ -230,7 +230,7 @@ impl Store {
 
     /// Returns whether a version was replicated to another bucket, even by a rule that has since
     /// been removed. Returns `None` if the access key cannot read the replication status.
-    pub async fn was_copied(&self, version: &Version) -> Result<Option<bool>, Failure> {
+    pub async fn was_copied(&self, version: &Version) -> Result<Option<bool>, TargetError> {
         let unversioned = self.unversioned.get_or_try_init(|| self.has_no_versions());
         // Replication requires versioning.
         if *unversioned.await? {
@@ -270,7 +270,7 @@ impl Store {
         let doing = "read the versioning configuration (s3:GetBucketVersioning)";
         match self.ask(Question::get(&[("versioning", "")], doing)).await {
             Ok(answer) => Ok(answer.text_of("Status").is_empty()),
-            Err(fault) if matches!(fault.failure.reason, Reason::Refused | Reason::Protocol) => {
+            Err(fault) if matches!(fault.failure.reason, FailureReason::Refused | FailureReason::Protocol) => {
                 Ok(false)
             }
             Err(fault) => Err(fault),
@@ -298,7 +298,7 @@ impl Store {
     }
 
     /// Builds the signed HTTP request.
-    pub(crate) fn request(&self, question: Question<'_>) -> Result<RequestBuilder, Failure> {
+    pub(crate) fn request(&self, question: Question<'_>) -> Result<RequestBuilder, TargetError> {
         let digest = question.body.map(|body| STANDARD.encode(Md5::digest(body)));
         let url = self.signed(question, digest.as_deref())?;
         let method = match question.method {
@@ -322,7 +322,7 @@ impl Store {
         &self,
         question: Question<'_>,
         digest: Option<&str>,
-    ) -> Result<reqwest::Url, Failure> {
+    ) -> Result<reqwest::Url, TargetError> {
         // The signing crate uses a different version of jiff, so convert through a string.
         let now = Timestamp::now().to_string().parse();
         let now = now.map_err(|_| {
@@ -335,7 +335,7 @@ impl Store {
             Some(object) if !has_url(object) => {
                 let words = "an object cannot be addressed by URL because its key contains a . or .. path segment; if it belongs to the \
                      data subject, export or delete it manually";
-                return Err(Failure::new(Reason::Refused, words));
+                return Err(TargetError::new(FailureReason::Refused, words));
             }
             Some(object) => self.bucket.object_url(object),
             None => self.bucket.base_url().clone(),
@@ -390,8 +390,8 @@ impl Store {
 
 const NO_S3: &str = "the endpoint did not return a valid S3 response; check the endpoint URL";
 
-fn protocol(words: &str) -> Failure {
-    Failure::new(Reason::Protocol, words).perhaps_done()
+fn protocol(words: &str) -> TargetError {
+    TargetError::new(FailureReason::Protocol, words).mark_maybe_applied()
 }
 
 /// Counts the attempts of one request.
@@ -406,7 +406,7 @@ impl Tries {
         // one.
         let busy = answer
             .as_ref()
-            .is_err_and(|f| f.failure.reason == Reason::Unreachable && !f.code.is_empty());
+            .is_err_and(|f| f.failure.reason == FailureReason::Unreachable && !f.code.is_empty());
         if !busy || self.0 == TRIES {
             return false;
         }

@@ -5,7 +5,7 @@
 
 use domicile_shared::tls_trouble::TlsTrouble;
 
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Remedy for an unknown CA, for targets that have a `caFrom` field.
 pub const CA_FROM: &str =
@@ -15,20 +15,20 @@ pub const BESIDE_URL: &str =
     "add the CA certificate (PEM) as ca.crt to the Secret that holds the URL";
 
 /// Returns the failure for `error` if it was caused by TLS.
-pub fn tls_failure(error: &(dyn std::error::Error + 'static), remedy: &str) -> Option<Failure> {
+pub fn tls_failure(error: &(dyn std::error::Error + 'static), remedy: &str) -> Option<TargetError> {
     TlsTrouble::find(error, remedy).map(of_trouble)
 }
 
 /// Like [`tls_failure`], for clients that expose only an error message.
-pub fn tls_failure_in(text: &str, remedy: &str) -> Option<Failure> {
+pub fn tls_failure_in(text: &str, remedy: &str) -> Option<TargetError> {
     TlsTrouble::read(text, remedy).map(of_trouble)
 }
 
-fn of_trouble(TlsTrouble { words, lasts }: TlsTrouble) -> Failure {
+fn of_trouble(TlsTrouble { words, lasts }: TlsTrouble) -> TargetError {
     let reason = if lasts {
-        Reason::Credentials
+        FailureReason::Credentials
     } else {
-        Reason::Unreachable
+        FailureReason::Unreachable
     };
-    Failure::new(reason, format!("the server {words}"))
+    TargetError::new(reason, format!("the server {words}"))
 }

@@ -7,7 +7,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use serde_json::json;
 
-use crate::{Answer, Connector, ExportWriter, Failure, Presence, Residue, Subject};
+use crate::{Answer, Connector, ExportWriter, TargetError, Presence, Residue, Subject};
 use domicile_api::rights_targets::IdentifierRequirements;
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::Target;
@@ -45,7 +45,7 @@ impl Connector for UnsearchedReporter {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Answer<Evidence>, Failure>> {
+    ) -> BoxFuture<'a, Result<Answer<Evidence>, TargetError>> {
         self.inner.erase(subjects)
     }
 
@@ -53,7 +53,7 @@ impl Connector for UnsearchedReporter {
         &'a self,
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
-    ) -> BoxFuture<'a, Result<Answer<Presence>, Failure>> {
+    ) -> BoxFuture<'a, Result<Answer<Presence>, TargetError>> {
         async move {
             let mut results = self.inner.probe(subjects, erased).await?;
             for (subject, result) in subjects.iter().zip(&mut results) {
@@ -70,7 +70,7 @@ impl Connector for UnsearchedReporter {
         &'a self,
         subject: Subject<'a>,
         to: &'a mut dyn ExportWriter,
-    ) -> BoxFuture<'a, Result<Evidence, Failure>> {
+    ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
         async move {
             let mut evidence = self.inner.export(subject, to).await?;
             self.annotate(subject, &mut evidence);
@@ -79,7 +79,7 @@ impl Connector for UnsearchedReporter {
         .boxed()
     }
 
-    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, Failure>> {
+    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
         self.inner.check()
     }
 

@@ -29,7 +29,7 @@ mod withholding;
 pub use domicile_erasure::{
     Answer, Connector, ExportWriter, Limits, Presence, Residue, Subject, bounded,
 };
-pub use domicile_ledger::failure::{Failure, Reason};
+pub use domicile_ledger::failure::{TargetError, FailureReason};
 
 use std::path::Path;
 

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::legacy_text;
 use domicile_erasure::kinds::kind_column;
-use domicile_ledger::model::{Finding, Weight};
+use domicile_ledger::model::{Finding, Severity};
 
 /// An array on the path to a field.
 #[derive(Default)]
@@ -116,9 +116,9 @@ pub fn takes_others(of: &str, list: &str, loss: Loss) -> Finding {
         "documents in {of} hold several data subjects in the array {list}, and erasing one data subject {lost}. Set takeOut: {list} in \
          the rule to remove only that data subject's elements, or accept this omission if each array belongs to a single data subject"
     );
-    Finding::new(Weight::LeavesOut, words)
-        .about(format!("{of}.{list}"))
-        .legacy_detail(legacy_text::shared_array(of, list, loss))
+    Finding::new(Severity::Omission, words)
+        .with_object(format!("{of}.{list}"))
+        .with_legacy_detail(legacy_text::shared_array(of, list, loss))
 }
 
 /// Reports a rule that matches on a polymorphic ID without restricting the entity type.
@@ -145,8 +145,8 @@ pub fn any_kind<'n>(
         "the rule for {of} matches on {field}, which holds the IDs of several entity types, so it also erases unrelated documents that \
          have the same ID. Add `only: {{{kind}: …}}` to the rule, with the value of {kind} that denotes a data subject"
     );
-    let finding = Finding::new(Weight::LeavesOut, words).about(format!("{of}.{field}"));
-    Some(finding.legacy_detail(legacy_text::polymorphic_id(of, field, &kind)))
+    let finding = Finding::new(Severity::Omission, words).with_object(format!("{of}.{field}"));
+    Some(finding.with_legacy_detail(legacy_text::polymorphic_id(of, field, &kind)))
 }
 
 #[cfg(test)]
@@ -225,15 +225,15 @@ mod tests {
         let finding = takes_others("household", "members", Loss::Documents);
         let earlier = "documents of household have several people in members, and erasing one deletes these documents, with what they \
             have of the others: have only the person taken out (takeOut: members), unless all in such a list is one person's";
-        assert!(finding.is_called(earlier), "{finding:?}");
+        assert!(finding.matches_acceptance(earlier), "{finding:?}");
         let finding = takes_others("chat", "members", Loss::List);
         let earlier = "documents of chat have several people in members, and erasing one clears the whole list, so that nobody finds \
             the others by it any more: have only the person taken out (takeOut: members), unless all in such a list is one person's";
-        assert!(finding.is_called(earlier), "{finding:?}");
+        assert!(finding.matches_acceptance(earlier), "{finding:?}");
         let only: [String; 0] = [];
         let finding = any_kind("notes", "about.itemId", &only, ["itemType"]).unwrap();
         let earlier = "the rule of notes leaves out which kind of thing about.itemId has the number of, so that documents of others \
             with the same number go, too: add only: {about.itemType: …} with what about.itemType is where it is a person";
-        assert!(finding.is_called(earlier), "{finding:?}");
+        assert!(finding.matches_acceptance(earlier), "{finding:?}");
     }
 }

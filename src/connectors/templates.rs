@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use domicile_erasure::needs::bounded;
 use domicile_erasure::needs::wanted;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::Identifiers;
 use domicile_ledger::spelling;
 
@@ -143,7 +143,7 @@ impl Template {
 
     /// Returns one pattern per combination of the data subject's identifier values and spellings.
     /// Fails if an identifier is missing or could match another data subject's keys.
-    fn fill(&self, identifiers: &Identifiers, guard: &Guard) -> Result<Vec<Pattern>, Failure> {
+    fn fill(&self, identifiers: &Identifiers, guard: &Guard) -> Result<Vec<Pattern>, TargetError> {
         let mut names: Vec<String> = Vec::new();
         for piece in &self.pieces {
             if let Piece::Of(name) = piece
@@ -160,7 +160,7 @@ impl Template {
     }
 
     /// Substitutes one value for each identifier.
-    fn with(&self, values: &BTreeMap<&str, String>, guard: &Guard) -> Result<Pattern, Failure> {
+    fn with(&self, values: &BTreeMap<&str, String>, guard: &Guard) -> Result<Pattern, TargetError> {
         let mut parts = vec![Vec::new()];
         let mut before = String::new();
         for (i, piece) in self.pieces.iter().enumerate() {
@@ -205,7 +205,7 @@ fn write(pieces: &mut Vec<Piece>, character: char) {
 pub fn combinations<'n>(
     identifiers: &Identifiers,
     names: &'n [String],
-) -> Result<Vec<BTreeMap<&'n str, String>>, Failure> {
+) -> Result<Vec<BTreeMap<&'n str, String>>, TargetError> {
     for name in names {
         wanted(identifiers, name)?;
     }
@@ -230,7 +230,7 @@ pub fn combinations<'n>(
 /// Returns the spellings that an identifier can have in a key: its text forms and, for a UUID, the
 /// forms with and without hyphens.
 pub fn spellings(value: &str) -> Vec<String> {
-    let mut all = spelling::texts(value);
+    let mut all = spelling::text_variants(value);
     if let Ok(uuid) = Uuid::try_parse(spelling::trim(value)) {
         all.extend([uuid.hyphenated().to_string(), uuid.simple().to_string()]);
     }
@@ -283,15 +283,15 @@ impl Guard {
 
     /// Fails if `value`, placed between the two `surrounding` literals, could match another data
     /// subject's keys.
-    fn pass(&self, name: &str, value: &str, around: (&str, &str)) -> Result<(), Failure> {
+    fn pass(&self, name: &str, value: &str, around: (&str, &str)) -> Result<(), TargetError> {
         // Hyphens in a UUID are safe, because no other identifier is a prefix of a UUID.
         let uuid = value.len() == 36 && Uuid::try_parse(value).is_ok();
         let border = value
             .chars()
             .find(|c| self.borders.contains(c) && !(uuid && *c == '-'));
         if let Some(border) = border {
-            return Err(Failure::new(
-                Reason::Identifier,
+            return Err(TargetError::new(
+                FailureReason::Identifier,
                 format!(
                     "the request's {name} contains {border:?}, which this target's key or subject templates use as a separator, so it \
                      could match another data subject's data; erase this data subject from the target manually"
@@ -306,8 +306,8 @@ impl Guard {
                 .is_some_and(|more| !more.is_empty() && filled.starts_with(more))
         });
         if other {
-            return Err(Failure::new(
-                Reason::Identifier,
+            return Err(TargetError::new(
+                FailureReason::Identifier,
                 format!(
                     "with the request's {name} filled in, one template of this target overlaps with the prefix of another and could \
                      match another data subject's data; erase this data subject from the target manually"
@@ -395,7 +395,7 @@ pub fn fill(
     templates: &[Template],
     guard: &Guard,
     identifiers: &Identifiers,
-) -> Result<Vec<(usize, Pattern)>, Failure> {
+) -> Result<Vec<(usize, Pattern)>, TargetError> {
     let mut all = Vec::new();
     for (number, template) in templates.iter().enumerate() {
         let patterns = template.fill(identifiers, guard)?;

@@ -2,7 +2,7 @@
 //!
 //! Events that this release does not recognize are still shown.
 
-use domicile_ledger::acts::Deed;
+use domicile_ledger::acts::AuditEvent;
 use jiff::Timestamp;
 use serde_json::Value;
 
@@ -32,16 +32,16 @@ pub fn name(by: &str) -> &str {
 /// Returns whether `user` submitted the request and therefore cannot approve it. Ignores
 /// submissions that allow self-approval.
 #[must_use]
-pub fn filed_by(user: &str, deeds: &[Deed]) -> bool {
+pub fn filed_by(user: &str, deeds: &[AuditEvent]) -> bool {
     let own = recorded(user);
-    let is_it = |deed: &Deed| deed.act == "file" && deed.by.as_ref() == Some(&own);
-    let self_approval = |deed: &Deed| deed.details["selfApproval"] == true;
+    let is_it = |deed: &AuditEvent| deed.action == "file" && deed.by.as_ref() == Some(&own);
+    let self_approval = |deed: &AuditEvent| deed.details["selfApproval"] == true;
     deeds.iter().any(|deed| is_it(deed) && !self_approval(deed))
 }
 
 /// Returns the actor's display name, or `You` if the actor is `viewer`.
 #[must_use]
-pub fn who(deed: &Deed, reader: &str) -> String {
+pub fn who(deed: &AuditEvent, reader: &str) -> String {
     match &deed.by {
         Some(by) if *by == recorded(reader) => "You".to_owned(),
         Some(by) => name(by).to_owned(),
@@ -51,9 +51,9 @@ pub fn who(deed: &Deed, reader: &str) -> String {
 
 /// Describes the action as a phrase that follows the actor's name.
 #[must_use]
-pub fn what(deed: &Deed) -> String {
+pub fn what(deed: &AuditEvent) -> String {
     let detail = |name: &str| deed.details.get(name).and_then(Value::as_str);
-    let text = match &*deed.act {
+    let text = match &*deed.action {
         "file" => "submitted the request",
         "approve" => "approved the request",
         "refuse" => "denied the request",
@@ -83,12 +83,12 @@ pub fn what(deed: &Deed) -> String {
 
 /// Returns the details of an audit entry as labels and values. Details that this release does not know keep their stored value.
 #[must_use]
-pub fn details(deed: &Deed) -> Vec<(String, String)> {
+pub fn details(deed: &AuditEvent) -> Vec<(String, String)> {
     match &deed.details {
         Value::Null => Vec::new(),
         Value::Object(fields) => fields
             .iter()
-            .filter_map(|(key, value)| describe_detail(&deed.act, key, value))
+            .filter_map(|(key, value)| describe_detail(&deed.action, key, value))
             .collect(),
         other => vec![("Details".to_owned(), other.to_string())],
     }
@@ -169,14 +169,14 @@ mod tests {
             "act": "refuse", "at": "2026-12-24T09:12:00Z", "by": "user/desk:ben@example.com",
             "details": {"reason": "exempt", "section": "Civ. Code 1798.105(d)(8)"},
         });
-        let deed: Deed = serde_json::from_value(deed).unwrap();
+        let deed: AuditEvent = serde_json::from_value(deed).unwrap();
         assert_eq!(who(&deed, "desk:ada@example.com"), "ben@example.com");
         assert_eq!(who(&deed, "desk:ben@example.com"), "You");
         assert_eq!(what(&deed), "denied the request");
         assert_eq!(ago(deed.at, now), "2 minutes ago");
         assert_eq!(ago(now, deed.at), "just now", "clock skew");
-        let newer = Deed {
-            act: "hold".to_owned(),
+        let newer = AuditEvent {
+            action: "hold".to_owned(),
             ..deed
         };
         assert!(what(&newer).ends_with("hold"));

@@ -3,7 +3,7 @@
 //! The summary gives the amount of data found and the time of the last read. The page also shows
 //! every field of the evidence, with the same labels as the CLI.
 
-use domicile_ledger::evidence_labels::{has_fields, inline, label, sorted, unix_time};
+use domicile_ledger::evidence_labels::{has_fields, format_inline, label, sorted_fields, format_unix_time};
 use domicile_ledger::model::Evidence;
 use jiff::Timestamp;
 use serde_json::{Map, Value};
@@ -86,7 +86,7 @@ fn counted(said: &Map<String, Value>, (name, one, many): (&str, &str, &str)) -> 
 
 /// Flattens evidence into labeled values. Each label starts with `prefix`.
 fn fields(prefix: &str, evidence: &Map<String, Value>) -> Vec<(String, String)> {
-    sorted(evidence)
+    sorted_fields(evidence)
         .into_iter()
         .flat_map(|(key, value)| field(prefix, key, value))
         .collect()
@@ -94,7 +94,7 @@ fn fields(prefix: &str, evidence: &Map<String, Value>) -> Vec<(String, String)> 
 
 fn field(prefix: &str, key: &str, value: &Value) -> Vec<(String, String)> {
     let name = format!("{prefix}{}", label(key, value));
-    if let Some(time) = unix_time(key, value) {
+    if let Some(time) = format_unix_time(key, value) {
         return vec![(name, time)];
     }
     match value {
@@ -115,7 +115,7 @@ fn field(prefix: &str, key: &str, value: &Value) -> Vec<(String, String)> {
 
 /// Flattens a value whose keys are names in the target system, which are shown unchanged.
 fn lines(name: &str, value: &Value) -> Vec<(String, String)> {
-    if let Some(text) = inline(value) {
+    if let Some(text) = format_inline(value) {
         return vec![(name.to_owned(), text)];
     }
     match value {

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use domicile_ledger::figures::{Answered, Tally};
+use domicile_ledger::figures::{Disposition, RequestTally};
 use domicile_ledger::model::Kind;
 
 use crate::deeds;
@@ -16,11 +16,11 @@ use crate::words;
 pub const KINDS: [Kind; 4] = [Kind::Deletion, Kind::Access, Kind::Correction, Kind::OptOut];
 
 /// The dispositions that call for a final response.
-const ANSWERS: [Answered; 4] = [
-    Answered::Whole,
-    Answered::Part,
-    Answered::Nothing,
-    Answered::Refused,
+const ANSWERS: [Disposition; 4] = [
+    Disposition::Complied,
+    Disposition::PartlyComplied,
+    Disposition::NoMatch,
+    Disposition::Refused,
 ];
 
 /// The metrics for the requests under one law, or for all requests.
@@ -42,10 +42,10 @@ pub struct Line {
 
 /// Returns one report per law. A report for all requests comes first, unless there is only one law.
 #[must_use]
-pub fn reports(tallies: &[Tally], labels: Labels) -> Vec<Report> {
+pub fn reports(tallies: &[RequestTally], labels: Labels) -> Vec<Report> {
     let mut laws: BTreeMap<&str, Requests<'_>> = BTreeMap::new();
     // A resubmitted request counts only once.
-    for tally in tallies.iter().filter(|t| t.answer != Answered::Again) {
+    for tally in tallies.iter().filter(|t| t.disposition != Disposition::Resubmitted) {
         laws.entry(&tally.law).or_default().0.push(tally);
     }
     if laws.len() == 2 {
@@ -63,38 +63,38 @@ pub fn reports(tallies: &[Tally], labels: Labels) -> Vec<Report> {
 
 /// The tallies of the requests under one law.
 #[derive(Default)]
-struct Requests<'a>(Vec<&'a Tally>);
+struct Requests<'a>(Vec<&'a RequestTally>);
 
 impl Requests<'_> {
     fn lines(&self, labels: Labels) -> Vec<Line> {
-        let came = |answer| self.count(labels.outcome(answer), move |t| t.answer == answer);
+        let came = |answer| self.count(labels.outcome(answer), move |t| t.disposition == answer);
         let mut lines = vec![
             self.count("received", |_| true),
-            came(Answered::Whole),
-            came(Answered::Part),
+            came(Disposition::Complied),
+            came(Disposition::PartlyComplied),
         ];
         lines.extend(self.kept(labels));
-        lines.extend([came(Answered::Nothing), came(Answered::Refused)]);
+        lines.extend([came(Disposition::NoMatch), came(Disposition::Refused)]);
         lines.extend(self.refusals(labels));
-        lines.extend([Answered::Withdrawn, Answered::Lapsed, Answered::Open].map(came));
+        lines.extend([Disposition::Withdrawn, Disposition::Lapsed, Disposition::Open].map(came));
         lines.push(self.count("closed without a recorded response", |t| {
-            ANSWERS.contains(&t.answer) && t.days.is_none()
+            ANSWERS.contains(&t.disposition) && t.days.is_none()
         }));
         lines.push(self.days(&labels.response_days("median"), median));
         lines.push(self.days(&labels.response_days("mean"), mean));
-        let due = |t: &Tally| ANSWERS.contains(&t.answer) || t.answer == Answered::Open;
+        let due = |t: &RequestTally| ANSWERS.contains(&t.disposition) || t.disposition == Disposition::Open;
         lines.push(self.count("late", |t| t.late && due(t)));
         lines
     }
 
     /// Returns one row for each legal ground on which data was retained.
     fn kept(&self, labels: Labels) -> Vec<Line> {
-        let part = self.0.iter().filter(|t| t.answer == Answered::Part);
+        let part = self.0.iter().filter(|t| t.disposition == Disposition::PartlyComplied);
         let grounds: BTreeSet<&String> = part.flat_map(|t| &t.grounds).collect();
         let line = |ground: &String| Line {
             detail: true,
             ..self.count(labels.retained(ground), |t| {
-                t.answer == Answered::Part && t.grounds.contains(ground)
+                t.disposition == Disposition::PartlyComplied && t.grounds.contains(ground)
             })
         };
         grounds.into_iter().map(line).collect()
@@ -102,18 +102,18 @@ impl Requests<'_> {
 
     /// Returns one row for each combination of denial reason and legal grounds.
     fn refusals(&self, labels: Labels) -> Vec<Line> {
-        let refused = self.0.iter().filter(|t| t.answer == Answered::Refused);
+        let refused = self.0.iter().filter(|t| t.disposition == Disposition::Refused);
         let reasons: BTreeSet<_> = refused.map(|t| (&t.reason, &t.grounds)).collect();
         let line = |(reason, grounds): (&Option<String>, &Vec<String>)| Line {
             detail: true,
             ..self.count(labels.denied(reason.as_deref(), grounds), |t| {
-                t.answer == Answered::Refused && (&t.reason, &t.grounds) == (reason, grounds)
+                t.disposition == Disposition::Refused && (&t.reason, &t.grounds) == (reason, grounds)
             })
         };
         reasons.into_iter().map(line).collect()
     }
 
-    fn count(&self, label: impl Into<String>, which: impl Fn(&Tally) -> bool) -> Line {
+    fn count(&self, label: impl Into<String>, which: impl Fn(&RequestTally) -> bool) -> Line {
         self.line(label, |kind| {
             let some = self.0.iter().filter(|t| t.kind == kind && which(t));
             some.map(|t| t.requests).sum::<u64>().to_string()
@@ -124,7 +124,7 @@ impl Requests<'_> {
         self.line(label, |kind| {
             let mut days = Days::new();
             let some = self.0.iter().filter(|t| t.kind == kind);
-            for tally in some.filter(|t| ANSWERS.contains(&t.answer)) {
+            for tally in some.filter(|t| ANSWERS.contains(&t.disposition)) {
                 if let Some(taken) = tally.days {
                     *days.entry(taken).or_default() += tally.requests;
                 }
@@ -191,11 +191,11 @@ fn mean(days: &Days) -> Option<Tenths> {
 mod tests {
     use super::*;
 
-    fn tally(law: &str, answer: Answered, days: u32, requests: u64) -> Tally {
-        Tally {
+    fn tally(law: &str, answer: Disposition, days: u32, requests: u64) -> RequestTally {
+        RequestTally {
             law: law.to_owned(),
             kind: Kind::Deletion,
-            answer,
+            disposition: answer,
             reason: None,
             grounds: Vec::new(),
             days: Some(days),
@@ -212,29 +212,29 @@ mod tests {
 
     #[test]
     fn what_was_received_is_the_sum_of_what_came_of_it() {
-        let refused = |reason: &str, section: Option<&str>| Tally {
+        let refused = |reason: &str, section: Option<&str>| RequestTally {
             reason: Some(reason.to_owned()),
             grounds: section.into_iter().map(str::to_owned).collect(),
-            ..tally("eu-gdpr", Answered::Refused, 3, 1)
+            ..tally("eu-gdpr", Disposition::Refused, 3, 1)
         };
-        let kept = Tally {
+        let kept = RequestTally {
             grounds: vec!["tax law".to_owned()],
-            ..tally("eu-gdpr", Answered::Part, 40, 2)
+            ..tally("eu-gdpr", Disposition::PartlyComplied, 40, 2)
         };
-        let late = Tally {
+        let late = RequestTally {
             late: true,
-            ..tally("eu-gdpr", Answered::Open, 0, 1)
+            ..tally("eu-gdpr", Disposition::Open, 0, 1)
         };
         let all = [
-            tally("eu-gdpr", Answered::Whole, 1, 5),
+            tally("eu-gdpr", Disposition::Complied, 1, 5),
             kept,
             refused("exempt", Some("Art. 17(3)(b)")),
             refused("other", None),
-            tally("eu-gdpr", Answered::Again, 1, 7),
+            tally("eu-gdpr", Disposition::Resubmitted, 1, 7),
             // A withdrawn request never counts as late.
-            Tally {
+            RequestTally {
                 late: true,
-                ..tally("eu-gdpr", Answered::Withdrawn, 50, 1)
+                ..tally("eu-gdpr", Disposition::Withdrawn, 50, 1)
             },
             late,
         ];
@@ -267,7 +267,7 @@ mod tests {
     #[test]
     fn all_requests_come_first_where_there_are_several_laws() {
         let of = |laws: &[&str]| {
-            let all = laws.iter().map(|law| tally(law, Answered::Whole, 1, 1));
+            let all = laws.iter().map(|law| tally(law, Disposition::Complied, 1, 1));
             let reports = reports(&all.collect::<Vec<_>>(), Labels::Standard).into_iter();
             reports.map(|report| report.title).collect::<Vec<_>>()
         };

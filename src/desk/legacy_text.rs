@@ -3,7 +3,7 @@
 //! Scripts match on these headings and values, so they must not change. The query parameter `labels=standard` selects the terms that
 //! the pages use instead.
 
-use domicile_ledger::figures::Answered;
+use domicile_ledger::figures::Disposition;
 use domicile_ledger::model::{Channel, Kind};
 
 use crate::{deeds, figures, register, words};
@@ -70,17 +70,17 @@ impl Labels {
 
     /// Returns the term for an outcome.
     #[must_use]
-    pub fn outcome(self, outcome: Answered) -> &'static str {
+    pub fn outcome(self, outcome: Disposition) -> &'static str {
         match (self, outcome) {
             (Self::Standard, _) => words::answered(outcome),
-            (_, Answered::Whole) => "complied with in whole",
-            (_, Answered::Part) => "complied with in part",
-            (_, Answered::Nothing) => "nothing found",
-            (_, Answered::Refused) => "refused",
-            (_, Answered::Withdrawn) => "taken back",
-            (_, Answered::Lapsed) => "ended without an answer",
-            (_, Answered::Again) => "filed again",
-            (_, Answered::Open) => "not answered yet",
+            (_, Disposition::Complied) => "complied with in whole",
+            (_, Disposition::PartlyComplied) => "complied with in part",
+            (_, Disposition::NoMatch) => "nothing found",
+            (_, Disposition::Refused) => "refused",
+            (_, Disposition::Withdrawn) => "taken back",
+            (_, Disposition::Lapsed) => "ended without an answer",
+            (_, Disposition::Resubmitted) => "filed again",
+            (_, Disposition::Open) => "not answered yet",
         }
     }
 
@@ -140,14 +140,14 @@ mod tests {
                 Channel::Registry,
             ];
             let outcomes = [
-                Answered::Whole,
-                Answered::Part,
-                Answered::Nothing,
-                Answered::Refused,
-                Answered::Withdrawn,
-                Answered::Lapsed,
-                Answered::Again,
-                Answered::Open,
+                Disposition::Complied,
+                Disposition::PartlyComplied,
+                Disposition::NoMatch,
+                Disposition::Refused,
+                Disposition::Withdrawn,
+                Disposition::Lapsed,
+                Disposition::Resubmitted,
+                Disposition::Open,
             ];
             let reasons = ["not-verifiable", "not-the-person", "exempt", "other"];
             [

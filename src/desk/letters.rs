@@ -11,9 +11,9 @@ mod remedies;
 use std::collections::BTreeSet;
 
 use domicile_ledger::RequestView;
-use domicile_ledger::acts::{Deed, Letter};
-use domicile_ledger::extension::extendable_to;
-use domicile_ledger::model::{Kind, Outcome, State};
+use domicile_ledger::acts::{AuditEvent, Letter};
+use domicile_ledger::extension::extended_deadline;
+use domicile_ledger::model::{Kind, FinalOutcome, RequestState};
 use jiff::Timestamp;
 use jiff::civil::Date;
 
@@ -58,7 +58,7 @@ pub fn drafts(view: &RequestView, now: Timestamp) -> Vec<Draft> {
         // The replacement request gets the final response.
         return Vec::new();
     }
-    if view.state.has_ended() {
+    if view.state.is_terminal() {
         return answer(view, now).into_iter().collect();
     }
     let draft = |letter, title, name: &str, by, body: &str| Draft {
@@ -81,7 +81,7 @@ pub fn drafts(view: &RequestView, now: Timestamp) -> Vec<Draft> {
     let receipt = draft(Letter::Receipt, "Acknowledgment", "receipt", by, &receipt);
     let to = match view.extended_to {
         Some(to) => Some(to),
-        None => extendable_to(view, now, now).ok(),
+        None => extended_deadline(view, now, now).ok(),
     };
     let later = to.map(|to| {
         // After an extension, another law with a different time zone may govern the deadline.
@@ -136,16 +136,16 @@ fn facts<const N: usize>(
 
 /// Returns the audit event that marked `letter` as sent.
 #[must_use]
-pub fn sent(deeds: &[Deed], letter: Letter) -> Option<&Deed> {
+pub fn sent(deeds: &[AuditEvent], letter: Letter) -> Option<&AuditEvent> {
     let word = serde_json::to_value(letter).ok()?;
     deeds
         .iter()
-        .find(|deed| deed.act == "letter" && deed.details.get("letter") == Some(&word))
+        .find(|deed| deed.action == "letter" && deed.details.get("letter") == Some(&word))
 }
 
 /// Returns when the extension notice was sent, or `now` if it has not been sent yet.
 #[must_use]
-pub fn told_of_extension(deeds: &[Deed], now: Timestamp) -> Timestamp {
+pub fn told_of_extension(deeds: &[AuditEvent], now: Timestamp) -> Timestamp {
     sent(deeds, Letter::Extension).map_or(now, |deed| deed.at)
 }
 
@@ -176,26 +176,26 @@ fn refusal(view: &RequestView, reason: &str, section: Option<&str>) -> String {
 fn answer(view: &RequestView, now: Timestamp) -> Option<Draft> {
     let kind = view.kind.to_string();
     let (name, result) = match (view.state, view.kind) {
-        (State::NobodyFound, _) => (
+        (RequestState::NobodyFound, _) => (
             "nobody-found",
             "We searched our systems and found no personal data that matches the information you provided. If we may know you by \
              another email address, phone number or account number, please send it to us and we will search again."
                 .to_owned(),
         ),
-        (State::Closed, Kind::Deletion) => (&*kind, deleted(view)),
-        (State::Closed, Kind::Access) => (
+        (RequestState::Closed, Kind::Deletion) => (&*kind, deleted(view)),
+        (RequestState::Closed, Kind::Access) => (
             &*kind,
             "We have provided you with a copy of your personal data.".to_owned(),
         ),
-        (State::Closed, Kind::Correction) => (
+        (RequestState::Closed, Kind::Correction) => (
             &*kind,
             "We have corrected your personal data as you requested.".to_owned(),
         ),
-        (State::Closed, Kind::OptOut) => (
+        (RequestState::Closed, Kind::OptOut) => (
             &*kind,
             "We have stopped selling and sharing your personal data.".to_owned(),
         ),
-        (State::Expired, _) => (
+        (RequestState::Expired, _) => (
             "expired",
             "We prepared a copy of your personal data, but it was not delivered before it expired, and we have deleted that copy. If \
              you still want a copy, please submit a new request."
@@ -211,7 +211,7 @@ fn answer(view: &RequestView, now: Timestamp) -> Option<Draft> {
         ));
     }
     let is_partial = omitted.is_some() || (view.kind == Kind::Deletion && kept(view).is_some());
-    let is_appealable = is_partial || view.state == State::NobodyFound;
+    let is_appealable = is_partial || view.state == RequestState::NobodyFound;
     if is_appealable {
         paragraphs.push(remedies::APPEAL.to_owned());
     }
@@ -242,7 +242,7 @@ fn answer(view: &RequestView, now: Timestamp) -> Option<Draft> {
 fn omitted(view: &RequestView) -> Option<String> {
     let omissions = view.export_omissions();
     let lines: Vec<String> = omissions.iter().map(|o| format!("- {o}")).collect();
-    (!lines.is_empty() && view.state != State::Expired).then(|| lines.join("\n"))
+    (!lines.is_empty() && view.state != RequestState::Expired).then(|| lines.join("\n"))
 }
 
 /// Describes a completed deletion, including when residual copies expire and why data was retained.
@@ -266,7 +266,7 @@ fn deleted(view: &RequestView) -> String {
 fn last_copies(view: &RequestView) -> Option<Timestamp> {
     let outcomes = view.steps.iter().filter_map(|step| step.outcome.as_ref());
     let last = outcomes.filter_map(|outcome| match outcome {
-        Outcome::Bounded { until } => Some(*until),
+        FinalOutcome::Bounded { until } => Some(*until),
         _ => None,
     });
     last.max()
@@ -276,7 +276,7 @@ fn last_copies(view: &RequestView) -> Option<Timestamp> {
 #[must_use]
 pub fn is_filed_anew(view: &RequestView) -> bool {
     let mut steps = view.steps.iter();
-    view.state.has_ended()
+    view.state.is_terminal()
         && steps.any(|step| {
             let evidence = step.evidence.as_ref().map(|e| e.0.get("reason"));
             evidence.flatten() == Some(&"filed-anew".into())
@@ -287,7 +287,7 @@ pub fn is_filed_anew(view: &RequestView) -> bool {
 fn kept(view: &RequestView) -> Option<String> {
     let outcomes = view.steps.iter().filter_map(|step| step.outcome.as_ref());
     let sections = outcomes.filter_map(|outcome| match outcome {
-        Outcome::Excepted { section } => Some(section.as_str()),
+        FinalOutcome::Excepted { section } => Some(section.as_str()),
         _ => None,
     });
     let omissions = view.steps.iter().flat_map(|step| &step.omissions);

@@ -3,9 +3,9 @@
 //! This module applies no action. Another user or a worker may change the request first, so the
 //! ledger makes the final decision.
 
-use domicile_ledger::desk::{Case, Work};
-use domicile_ledger::extension::extendable_to;
-use domicile_ledger::model::{Evidence, Kind, State};
+use domicile_ledger::desk::{RequestDetails, TaskKind};
+use domicile_ledger::extension::extended_deadline;
+use domicile_ledger::model::{Evidence, Kind, RequestState};
 use domicile_ledger::{RequestView, StepState, StepView};
 use jiff::Timestamp;
 
@@ -46,18 +46,18 @@ pub struct Offers {
 impl Offers {
     /// Returns the actions that are available to a user with these permissions.
     #[must_use]
-    pub fn of(case: &Case, work: Option<Work>, may: Permissions, now: Timestamp) -> Self {
+    pub fn of(case: &RequestDetails, work: Option<TaskKind>, may: Permissions, now: Timestamp) -> Self {
         let view = &case.view;
-        if view.state.has_ended() {
+        if view.state.is_terminal() {
             return Self::default();
         }
         let untouched = is_untouched(view);
         Self {
-            approve: may.approve && work == Some(Work::Approve),
-            copy: may.fetch && work == Some(Work::HandOver),
+            approve: may.approve && work == Some(TaskKind::Approve),
+            copy: may.fetch && work == Some(TaskKind::DeliverExport),
             ends: ends(view.kind, work, may),
-            resubmit: may.create && work == Some(Work::FileAgain),
-            supersede: may.update && work == Some(Work::FileAgain),
+            resubmit: may.create && work == Some(TaskKind::Resubmit),
+            supersede: may.update && work == Some(TaskKind::Resubmit),
             retry: retry(view, work).filter(|_| may.update),
             extend: extension(case, now).filter(|_| may.update),
             withdraw: may.update && untouched,
@@ -71,22 +71,22 @@ impl Offers {
     }
 }
 
-fn ends(kind: Kind, work: Option<Work>, may: Permissions) -> Vec<End> {
+fn ends(kind: Kind, work: Option<TaskKind>, may: Permissions) -> Vec<End> {
     let end = |outcome, label| End {
         deed: "close",
         outcome,
         label,
     };
     match work {
-        Some(Work::NobodyFound) if may.update => vec![end("", "Close as no match")],
-        Some(Work::CarryOut) if may.update => vec![
+        Some(TaskKind::ReviewNoMatch) if may.update => vec![end("", "Close as no match")],
+        Some(TaskKind::ExecuteManually) if may.update => vec![
             match kind {
                 Kind::OptOut => end("done", "Mark opt-out as completed"),
                 _ => end("done", "Mark correction as completed"),
             },
             end("nobody-found", "Close as no match"),
         ],
-        Some(Work::HandOver) if may.fetch => vec![End {
+        Some(TaskKind::DeliverExport) if may.fetch => vec![End {
             deed: "hand-over",
             ..end("", "Mark export as delivered")
         }],
@@ -94,22 +94,22 @@ fn ends(kind: Kind, work: Option<Work>, may: Permissions) -> Vec<End> {
     }
 }
 
-fn retry(view: &RequestView, work: Option<Work>) -> Option<&'static str> {
+fn retry(view: &RequestView, work: Option<TaskKind>) -> Option<&'static str> {
     let waits = |step: &StepView| step.state == StepState::Waiting && !step.settling;
     match work {
-        Some(Work::NobodyFound) => Some("Search all systems again"),
-        _ if view.state == State::Open && view.steps.iter().any(waits) => Some("Retry now"),
+        Some(TaskKind::ReviewNoMatch) => Some("Search all systems again"),
+        _ if view.state == RequestState::Open && view.steps.iter().any(waits) => Some("Retry now"),
         _ => None,
     }
 }
 
 /// Returns the formatted deadline after an extension, or `None` if the deadline cannot be extended.
-fn extension(case: &Case, now: Timestamp) -> Option<String> {
-    let (view, told) = (&case.view, told_of_extension(&case.deeds, now));
+fn extension(case: &RequestDetails, now: Timestamp) -> Option<String> {
+    let (view, told) = (&case.view, told_of_extension(&case.history, now));
     if view.extended_to.is_some() {
         return None;
     }
-    let to = extendable_to(view, told, told).ok()?;
+    let to = extended_deadline(view, told, told).ok()?;
     let claim = Claim {
         kind: view.kind,
         regimes: &view.regimes,

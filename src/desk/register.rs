@@ -3,7 +3,7 @@
 //! The columns are those that 11 CCR 7101 requires and the ICO recommends. They contain no personal
 //! data of data subjects.
 
-use domicile_ledger::figures::{Answered, Registered};
+use domicile_ledger::figures::{Disposition, RegisterEntry};
 use jiff::Timestamp;
 
 use crate::dates::Claim;
@@ -32,7 +32,7 @@ pub const COLUMNS: [&str; 17] = [
 ];
 
 #[must_use]
-pub fn claim(request: &Registered) -> Claim<'_> {
+pub fn claim(request: &RegisterEntry) -> Claim<'_> {
     Claim {
         kind: request.kind,
         regimes: &request.regimes,
@@ -42,7 +42,7 @@ pub fn claim(request: &Registered) -> Claim<'_> {
 }
 
 #[must_use]
-pub fn row(request: &Registered, labels: Labels) -> [String; COLUMNS.len()] {
+pub fn row(request: &RegisterEntry, labels: Labels) -> [String; COLUMNS.len()] {
     let laws = request.regimes.iter().map(|id| words::law(id));
     let laws: Vec<String> = laws.collect();
     let extension = request.extension_reason.as_ref();
@@ -57,7 +57,7 @@ pub fn row(request: &Registered, labels: Labels) -> [String; COLUMNS.len()] {
         claim.day_of(request.deadline, request.deadline).to_string(),
         extension.map(|r| r.replace('-', " ")).unwrap_or_default(),
         request.closed_at.map(time).unwrap_or_default(),
-        labels.outcome(request.answer).to_owned(),
+        labels.outcome(request.disposition).to_owned(),
         why(request, labels).to_owned(),
         request.grounds.join("; "),
         request.days.map(|d| d.to_string()).unwrap_or_default(),
@@ -70,9 +70,9 @@ pub fn row(request: &Registered, labels: Labels) -> [String; COLUMNS.len()] {
 }
 
 /// Returns an empty string unless the request was denied.
-fn why(request: &Registered, labels: Labels) -> &str {
-    match request.answer {
-        Answered::Refused => labels.reason(request.reason.as_deref().unwrap_or_default()),
+fn why(request: &RegisterEntry, labels: Labels) -> &str {
+    match request.disposition {
+        Disposition::Refused => labels.reason(request.reason.as_deref().unwrap_or_default()),
         _ => "",
     }
 }

@@ -11,11 +11,11 @@ use std::time::Duration;
 use domicile_api::names::rights::{Role, role};
 use domicile_api::rights_desk::RequestKind;
 use domicile_api::rights_workflow::Regime;
-use domicile_ledger::desk::{ToDo, Work};
-use domicile_ledger::instances::{Answer, Instances};
+use domicile_ledger::desk::{TaskList, TaskKind};
+use domicile_ledger::instances::{ReadResult, LedgerReader};
 use domicile_ledger::model::Kind;
 use domicile_ledger::workflow_file::Workflow;
-use domicile_ledger::{Ledger, Waker};
+use domicile_ledger::{Ledger, WorkNotifier};
 use domicile_rights::gateway::api::archive::AT_A_TIME;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
@@ -46,10 +46,10 @@ pub struct Desk {
     /// Set while the workflow is being deleted.
     pub(crate) closing: bool,
     /// Reads from any ledger instance that responds.
-    pub(crate) ledger: Instances,
+    pub(crate) ledger: LedgerReader,
     /// Connects to the ledger's primary.
     pub(crate) writing: Ledger,
-    pub(crate) waker: Waker,
+    pub(crate) waker: WorkNotifier,
     /// The directory of the workflow's encryption keys. They are rarely needed, so they are read on
     /// each use.
     pub(crate) keys: PathBuf,
@@ -63,7 +63,7 @@ pub struct Desk {
     /// must not delay user actions.
     pub(crate) counting: Semaphore,
     pub(crate) reception: Arc<dyn Reception>,
-    last: Mutex<Option<Answer<ToDo>>>,
+    last: Mutex<Option<ReadResult<TaskList>>>,
 }
 
 impl Desk {
@@ -76,7 +76,7 @@ impl Desk {
         reception: Arc<dyn Reception>,
     ) -> anyhow::Result<Self> {
         let user = role(&workflow.name, Role::Desk);
-        let ledger = Instances::new(&workflow.ledger, &user, tls, CONNECTIONS, "domicile desk")?;
+        let ledger = LedgerReader::new(&workflow.ledger, &user, tls, CONNECTIONS, "domicile desk")?;
         let writing = Ledger::new(&workflow.ledger, &user, tls, CONNECTIONS, "domicile desk")?;
         Ok(Self {
             namespace: workflow.namespace.clone(),
@@ -86,7 +86,7 @@ impl Desk {
             rules: workflow.clone(),
             closing: false,
             ledger,
-            waker: writing.waker(),
+            waker: writing.work_notifier(),
             writing,
             keys: keys.to_owned(),
             letters: PathBuf::new(),
@@ -115,7 +115,7 @@ impl Desk {
     /// Returns whether a user other than the submitter must approve such a request. An empty `laws`
     /// stands for all of the workflow's laws.
     pub(crate) fn takes_another(&self, kind: Kind, laws: &[Regime]) -> bool {
-        self.rules.requires_second_person(kind, laws)
+        self.rules.requires_two_person_approval(kind, laws)
     }
 
     /// Sets the directory of the custom letter templates, which need not exist.
@@ -134,13 +134,13 @@ impl Desk {
 
     /// Tracks the primary's LSN and refreshes the task cache. Never returns.
     pub async fn follow(&self) {
-        tokio::join!(self.ledger.follow(), self.keep_reading());
+        tokio::join!(self.ledger.track_primary_lsn(), self.keep_reading());
     }
 
     async fn keep_reading(&self) {
         let mut answers = None;
         loop {
-            let read = self.ledger.to_do(&Work::ALL, None, ENTRIES).await;
+            let read = self.ledger.list_tasks(&TaskKind::ALL, None, ENTRIES).await;
             if answers != Some(read.is_ok()) {
                 answers = Some(read.is_ok());
                 match &read {
@@ -170,7 +170,7 @@ impl Desk {
     }
 
     /// Returns the cached task list, unless it is older than [`MAX_CACHE_AGE`].
-    pub(crate) fn remembered(&self) -> Option<Answer<ToDo>> {
+    pub(crate) fn remembered(&self) -> Option<ReadResult<TaskList>> {
         let last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         last.clone()
             .filter(|last| last.age().is_some_and(|age| age <= KEPT))

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 
 use domicile_api::rights_workflow::Regime;
 use domicile_ledger::StepState;
-use domicile_ledger::desk::{ENOUGH, Entry, TargetTrouble, Work};
-use domicile_ledger::figures::Answered;
-use domicile_ledger::model::{Channel, Kind, State};
+use domicile_ledger::desk::{TASK_COUNT_LIMIT, RequestRow, RequestBlocker, TaskKind};
+use domicile_ledger::figures::Disposition;
+use domicile_ledger::model::{Channel, Kind, RequestState};
 use domicile_rules::deadlines::rules;
 use serde::Deserialize as _;
 use serde::de::value::{Error, StrDeserializer};
@@ -46,17 +46,17 @@ pub fn channel(channel: Channel) -> &'static str {
 }
 
 #[must_use]
-pub fn state(state: State) -> &'static str {
+pub fn state(state: RequestState) -> &'static str {
     match state {
-        State::AwaitingApproval => "Awaiting verification",
-        State::Open => "In progress",
-        State::InReview => "In review",
-        State::Ready => "Export ready",
-        State::Closed => "Completed",
-        State::NobodyFound => "No match",
-        State::Withdrawn => "Withdrawn",
-        State::Unreadable => "Unreadable",
-        State::Expired => "Export expired",
+        RequestState::AwaitingApproval => "Awaiting verification",
+        RequestState::Open => "In progress",
+        RequestState::InReview => "In review",
+        RequestState::Ready => "Export ready",
+        RequestState::Closed => "Completed",
+        RequestState::NobodyFound => "No match",
+        RequestState::Withdrawn => "Withdrawn",
+        RequestState::Unreadable => "Unreadable",
+        RequestState::Expired => "Export expired",
     }
 }
 
@@ -71,7 +71,7 @@ pub struct Badge {
 
 /// Returns the status badge of a request. A denied request has no state of its own, so its outcome decides.
 #[must_use]
-pub fn status_badge(status: State, outcome: Option<&str>) -> Badge {
+pub fn status_badge(status: RequestState, outcome: Option<&str>) -> Badge {
     if outcome == Some("refused") {
         return Badge {
             label: "Denied",
@@ -79,11 +79,11 @@ pub fn status_badge(status: State, outcome: Option<&str>) -> Badge {
         };
     }
     let tone = match status {
-        State::AwaitingApproval | State::InReview | State::Ready => "warning",
-        State::Open => "info",
-        State::Closed => "success",
-        State::NobodyFound | State::Withdrawn => "neutral",
-        State::Unreadable | State::Expired => "danger",
+        RequestState::AwaitingApproval | RequestState::InReview | RequestState::Ready => "warning",
+        RequestState::Open => "info",
+        RequestState::Closed => "success",
+        RequestState::NobodyFound | RequestState::Withdrawn => "neutral",
+        RequestState::Unreadable | RequestState::Expired => "danger",
     };
     Badge {
         label: state(status),
@@ -153,16 +153,16 @@ pub fn extension_reason(code: &str) -> String {
 
 /// Explains the outcome of a closed request.
 #[must_use]
-pub fn ending(state: State, outcome: Option<&str>) -> &'static str {
+pub fn ending(state: RequestState, outcome: Option<&str>) -> &'static str {
     match (state, outcome) {
-        (State::Closed | State::Withdrawn, Some("refused")) => "The request was denied.",
-        (State::Closed, _) => "The request was fulfilled.",
-        (State::NobodyFound, _) => "No system held data for the identifiers in the request.",
-        (State::Withdrawn, _) => "The requester withdrew the request.",
-        (State::Unreadable, _) => {
+        (RequestState::Closed | RequestState::Withdrawn, Some("refused")) => "The request was denied.",
+        (RequestState::Closed, _) => "The request was fulfilled.",
+        (RequestState::NobodyFound, _) => "No system held data for the identifiers in the request.",
+        (RequestState::Withdrawn, _) => "The requester withdrew the request.",
+        (RequestState::Unreadable, _) => {
             "The encryption key for this request was lost, so its identifiers cannot be read. The data subject must submit a new request."
         }
-        (State::Expired, _) => {
+        (RequestState::Expired, _) => {
             "The export was not delivered in time and has been deleted. The data subject must submit a new request."
         }
         _ => "",
@@ -171,16 +171,16 @@ pub fn ending(state: State, outcome: Option<&str>) -> &'static str {
 
 /// Returns the term that the yearly reports use for a disposition.
 #[must_use]
-pub fn answered(answer: Answered) -> &'static str {
+pub fn answered(answer: Disposition) -> &'static str {
     match answer {
-        Answered::Whole => "complied with in whole",
-        Answered::Part => "complied with in part",
-        Answered::Nothing => "no data found",
-        Answered::Refused => "denied",
-        Answered::Withdrawn => "withdrawn by requester",
-        Answered::Lapsed => "expired or unreadable",
-        Answered::Again => "replaced by another request",
-        Answered::Open => "response pending",
+        Disposition::Complied => "complied with in whole",
+        Disposition::PartlyComplied => "complied with in part",
+        Disposition::NoMatch => "no data found",
+        Disposition::Refused => "denied",
+        Disposition::Withdrawn => "withdrawn by requester",
+        Disposition::Lapsed => "expired or unreadable",
+        Disposition::Resubmitted => "replaced by another request",
+        Disposition::Open => "response pending",
     }
 }
 
@@ -194,55 +194,55 @@ pub fn law(id: &str) -> String {
 }
 
 #[must_use]
-pub fn work(work: Work) -> &'static str {
+pub fn work(work: TaskKind) -> &'static str {
     match work {
-        Work::Approve => "Verify identity",
-        Work::NobodyFound => "Review no match",
-        Work::CarryOut => "Fulfill manually",
-        Work::HandOver => "Deliver export",
-        Work::FileAgain => "Resubmit",
-        Work::Acknowledge => "Acknowledge",
-        Work::Respond => "Send response",
+        TaskKind::Approve => "Verify identity",
+        TaskKind::ReviewNoMatch => "Review no match",
+        TaskKind::ExecuteManually => "Fulfill manually",
+        TaskKind::DeliverExport => "Deliver export",
+        TaskKind::Resubmit => "Resubmit",
+        TaskKind::Acknowledge => "Acknowledge",
+        TaskKind::Respond => "Send response",
     }
 }
 
 /// Explains why a task exists and how to complete it.
 #[must_use]
-pub fn remedy(work: Work, kind: Kind, targets: &[String]) -> String {
+pub fn remedy(work: TaskKind, kind: Kind, targets: &[String]) -> String {
     match work {
-        Work::Approve => {
+        TaskKind::Approve => {
             "Verify the data subject's identity, then approve or deny the request. Processing starts only after approval, but \
              the response deadline keeps running."
                 .to_owned()
         }
-        Work::NobodyFound => {
+        TaskKind::ReviewNoMatch => {
             "No system holds data for the identifiers in this request. Check for typos and for other identifiers, such as a \
              previous email address, and submit a new request if you find one. Otherwise, close the request and \
              notify the data subject."
                 .to_owned()
         }
-        Work::CarryOut if kind == Kind::OptOut => {
+        TaskKind::ExecuteManually if kind == Kind::OptOut => {
             "Stop selling and sharing the data subject's personal data in every system that does so. Then mark the opt-out as \
              completed and notify the data subject.".to_owned()
         }
-        Work::CarryOut => {
+        TaskKind::ExecuteManually => {
             "Make the requested correction in every system that holds the data. Then mark the correction as completed and \
              notify the data subject.".to_owned()
         }
-        Work::HandOver => {
+        TaskKind::DeliverExport => {
             "Download the export, check that it contains no personal data of other people, and send it to the data subject. \
              Then mark it as delivered, which deletes the stored export."
                 .to_owned()
         }
-        Work::FileAgain => format!(
+        TaskKind::Resubmit => format!(
             "This request lacks an identifier that is required to search {}. Submit a replacement request with that identifier, \
              then mark this request as replaced.",
             list(targets)
         ),
-        Work::Acknowledge => {
+        TaskKind::Acknowledge => {
             "Send the data subject an acknowledgment of the request, then mark the letter as sent.".to_owned()
         }
-        Work::Respond => {
+        TaskKind::Respond => {
             "Send the data subject the final response, then mark the letter as sent. Marking it as sent deletes the contact \
              address.".to_owned()
         }
@@ -254,23 +254,23 @@ pub const ANOTHER: &str = "You submitted this request, so another user must appr
 
 /// Returns a one-line description of the task, for the task list.
 #[must_use]
-pub fn brief(entry: &Entry) -> String {
-    match entry.work {
-        Some(Work::Approve) => "Approve or deny the request".to_owned(),
-        Some(Work::NobodyFound) => "No system holds matching data".to_owned(),
-        Some(Work::CarryOut) => "Apply the change in your systems".to_owned(),
-        Some(Work::HandOver) => "The export is ready for review".to_owned(),
-        Some(Work::FileAgain) => {
+pub fn brief(entry: &RequestRow) -> String {
+    match entry.task {
+        Some(TaskKind::Approve) => "Approve or deny the request".to_owned(),
+        Some(TaskKind::ReviewNoMatch) => "No system holds matching data".to_owned(),
+        Some(TaskKind::ExecuteManually) => "Apply the change in your systems".to_owned(),
+        Some(TaskKind::DeliverExport) => "The export is ready for review".to_owned(),
+        Some(TaskKind::Resubmit) => {
             format!(
                 "Another identifier is required for {}",
                 list(&entry.targets)
             )
         }
-        Some(Work::Acknowledge) => "Confirm receipt to the data subject".to_owned(),
-        Some(Work::Respond) if entry.work_due < Some(entry.deadline) => {
+        Some(TaskKind::Acknowledge) => "Confirm receipt to the data subject".to_owned(),
+        Some(TaskKind::Respond) if entry.task_due < Some(entry.deadline) => {
             "The contact address expires before the response deadline".to_owned()
         }
-        Some(Work::Respond) => "The request is closed".to_owned(),
+        Some(TaskKind::Respond) => "The request is closed".to_owned(),
         None => String::new(),
     }
 }
@@ -337,7 +337,7 @@ const WORKFLOW: &str = "Contact the workflow administrator.";
 
 /// Returns the message that a user can forward to an administrator. It contains no personal data.
 #[must_use]
-pub fn message(trouble: &TargetTrouble, workflow: &str, due: Option<&str>) -> String {
+pub fn message(trouble: &RequestBlocker, workflow: &str, due: Option<&str>) -> String {
     let what = obstacle(trouble.target.as_deref(), &trouble.reason).what;
     let first = due.map(|due| format!(" (earliest response deadline: {due})"));
     let detail = trouble.detail.as_deref().map(|d| format!(" {d}."));
@@ -359,10 +359,10 @@ pub fn requests(n: u32) -> String {
     }
 }
 
-/// Formats a count that the ledger caps at [`ENOUGH`].
+/// Formats a count that the ledger caps at [`TASK_COUNT_LIMIT`].
 #[must_use]
 pub fn count(n: u32) -> String {
-    capped_count(n, ENOUGH)
+    capped_count(n, TASK_COUNT_LIMIT)
 }
 
 /// Formats a count that stopped at `limit`, such as `1,234` or `10,000+`. Only for counts below a million.
@@ -402,22 +402,22 @@ fn list(names: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domicile_ledger::failure::Reason;
+    use domicile_ledger::failure::FailureReason;
 
     #[test]
     fn every_word_by_which_a_step_fails_has_a_sentence() {
         let reasons = [
-            Reason::Unreachable,
-            Reason::Credentials,
-            Reason::Missing,
-            Reason::Identifier,
-            Reason::Timeout,
-            Reason::Refused,
-            Reason::Locked,
-            Reason::StillThere,
-            Reason::Protocol,
+            FailureReason::Unreachable,
+            FailureReason::Credentials,
+            FailureReason::Missing,
+            FailureReason::Identifier,
+            FailureReason::Timeout,
+            FailureReason::Refused,
+            FailureReason::Locked,
+            FailureReason::StillThere,
+            FailureReason::Protocol,
         ];
-        let said = reasons.map(Reason::as_str);
+        let said = reasons.map(FailureReason::as_str);
         let others = ["lease-expired", "no-worker", "retired", "rules-leave-out"];
         for reason in said.into_iter().chain(others) {
             let what = obstacle(Some("mail"), reason).what;
@@ -427,12 +427,12 @@ mod tests {
 
     #[test]
     fn an_administrator_is_told_what_and_how_many() {
-        let trouble = TargetTrouble {
+        let trouble = RequestBlocker {
             target: Some("accounts".to_owned()),
             reason: "unreachable".to_owned(),
             detail: Some("accounts-1 refuses connections: start it".to_owned()),
-            waiting: ENOUGH,
-            nearest: None,
+            waiting: TASK_COUNT_LIMIT,
+            nearest_deadline: None,
         };
         assert_eq!(
             message(&trouble, "records/consumers", Some("14 Jan 2027")),
@@ -465,9 +465,9 @@ mod tests {
             let Badge { label, tone } = status_badge(status, outcome);
             (label, tone)
         };
-        assert_eq!(badge(State::Closed, Some("done")), ("Completed", "success"));
-        assert_eq!(badge(State::Closed, Some("refused")), ("Denied", "danger"));
-        assert_eq!(badge(State::Withdrawn, None), ("Withdrawn", "neutral"));
+        assert_eq!(badge(RequestState::Closed, Some("done")), ("Completed", "success"));
+        assert_eq!(badge(RequestState::Closed, Some("refused")), ("Denied", "danger"));
+        assert_eq!(badge(RequestState::Withdrawn, None), ("Withdrawn", "neutral"));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Defines the [`Connector`] trait, its result types, and the settings that all connectors share.
 //!
 //! A connector reports [`Presence::Absent`] only after a successful read, never because a response
-//! is missing. It never puts an identifier, or a value from the target, into a [`Failure`], an
+//! is missing. It never puts an identifier, or a value from the target, into a [`TargetError`], an
 //! [`Evidence`] or a log.
 
 use std::time::Duration;
@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::export::{ExportWriter, TableColumns};
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::{Evidence, Finding, Identifiers};
 use domicile_ledger::workflow_file::Target;
 
@@ -22,13 +22,13 @@ pub struct Subject<'a> {
 }
 
 /// One result for each data subject, in input order.
-pub type Answer<T> = Vec<Result<T, Failure>>;
+pub type Answer<T> = Vec<Result<T, TargetError>>;
 
 /// Merges early failures and later results into one result for each data subject, in input order.
 /// `results` has no entry for a subject who already has a failure.
 pub fn in_order<T>(
-    failures: Vec<Option<Failure>>,
-    answers: impl IntoIterator<Item = Result<T, Failure>>,
+    failures: Vec<Option<TargetError>>,
+    answers: impl IntoIterator<Item = Result<T, TargetError>>,
 ) -> Answer<T> {
     let mut answers = answers.into_iter();
     let all = failures.into_iter().map(|failure| match failure {
@@ -39,9 +39,9 @@ pub fn in_order<T>(
 }
 
 /// Returns the error for a data subject without a result, who must not count as erased.
-pub fn unanswered() -> Failure {
-    Failure::new(
-        Reason::Protocol,
+pub fn unanswered() -> TargetError {
+    TargetError::new(
+        FailureReason::Protocol,
         "the connector returned no result for this data subject",
     )
 }
@@ -97,7 +97,7 @@ pub trait Connector: Send + Sync {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Answer<Evidence>, Failure>>;
+    ) -> BoxFuture<'a, Result<Answer<Evidence>, TargetError>>;
 
     /// Checks whether any data of `subjects` remains, using a different connection than the
     /// erasure. `erased` is the evidence that [`Connector::erase`] returned for each subject. It
@@ -106,7 +106,7 @@ pub trait Connector: Send + Sync {
         &'a self,
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
-    ) -> BoxFuture<'a, Result<Answer<Presence>, Failure>>;
+    ) -> BoxFuture<'a, Result<Answer<Presence>, TargetError>>;
 
     /// Streams all of a data subject's data to `writer`, and returns evidence of how much was
     /// exported. Uses the erasure rules, and includes rows that an erasure keeps. A retry starts
@@ -115,20 +115,20 @@ pub trait Connector: Send + Sync {
         &'a self,
         subject: Subject<'a>,
         to: &'a mut dyn ExportWriter,
-    ) -> BoxFuture<'a, Result<Evidence, Failure>>;
+    ) -> BoxFuture<'a, Result<Evidence, TargetError>>;
 
     /// Reads the columns of the exported tables, and of the tables with these names in any schema. Only SQL targets have a catalog.
     fn table_columns<'a>(
         &'a self,
         _tables: &'a [String],
-    ) -> BoxFuture<'a, Result<Vec<TableColumns>, Failure>> {
+    ) -> BoxFuture<'a, Result<Vec<TableColumns>, TargetError>> {
         Box::pin(std::future::ready(Ok(Vec::new())))
     }
 
     /// Checks the target's rules, and returns findings: errors, omissions and advice. Involves no
     /// data subject. A worker calls this when it starts serving the target and then periodically,
     /// so that problems surface before a request's deadline is at risk.
-    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, Failure>> {
+    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
         Box::pin(std::future::ready(Ok(Vec::new())))
     }
 
@@ -173,15 +173,15 @@ impl Limits {
     /// Runs an entire erasure or probe under the operation timeout.
     pub async fn in_time<T>(
         &self,
-        work: impl Future<Output = Result<T, Failure>> + Send,
-    ) -> Result<T, Failure> {
+        work: impl Future<Output = Result<T, TargetError>> + Send,
+    ) -> Result<T, TargetError> {
         let done = tokio::time::timeout(self.whole, Box::pin(work)).await;
         done.unwrap_or_else(|_| {
             let words = format!(
                 "the operation on the target timed out after {}s",
                 self.whole.as_secs()
             );
-            Err(Failure::new(Reason::Timeout, words).perhaps_done())
+            Err(TargetError::new(FailureReason::Timeout, words).mark_maybe_applied())
         })
     }
 }

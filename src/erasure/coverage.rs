@@ -14,7 +14,7 @@ use crate::rule_graph::{
 };
 use domicile_api::rights_targets::TableErasure;
 use domicile_api::table_name;
-use domicile_ledger::model::{Finding, Weight};
+use domicile_ledger::model::{Finding, Severity};
 
 /// Substrings of column names that indicate personal data.
 const PERSONAL_PARTS: [&str; 18] = [
@@ -102,7 +102,7 @@ pub fn findings(graph: &RuleGraph<'_>, columns: &TableColumns) -> Vec<Finding> {
         .filter(|finding| objects.insert(finding.about.clone()));
     let advice = cascade_advice(graph).into_iter();
     omissions
-        .chain(advice.map(|detail| Finding::new(Weight::Advice, detail)))
+        .chain(advice.map(|detail| Finding::new(Severity::Advice, detail)))
         .collect()
 }
 
@@ -134,8 +134,8 @@ pub fn restricting_keys(graph: &RuleGraph<'_>) -> Vec<Finding> {
 }
 
 fn omission((object, detail): (String, String)) -> Finding {
-    Finding::new(Weight::LeavesOut, detail)
-        .about(object)
+    Finding::new(Severity::Omission, detail)
+        .with_object(object)
         .deferrable()
 }
 

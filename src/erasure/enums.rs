@@ -1,6 +1,6 @@
 //! Validates the value that `clearWith` writes into an enum column.
 
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Requires `value` to be exactly one of `labels`. MySQL also accepts another letter case or a
 /// label's position, but stores the label, which the probe would then report as not cleared.
@@ -9,12 +9,12 @@ pub fn check_enum_label(
     column: &str,
     value: &str,
     labels: &[String],
-) -> Result<(), Failure> {
+) -> Result<(), TargetError> {
     if labels.iter().any(|label| label == value) {
         return Ok(());
     }
-    Err(Failure::new(
-        Reason::Refused,
+    Err(TargetError::new(
+        FailureReason::Refused,
         format!(
             "clearWith sets {table}.{column} to {value:?}, which is not a label of its enum: add the label, or use one of {labels:?}"
         ),

@@ -6,7 +6,7 @@
 use futures::future::BoxFuture;
 use serde_json::Value;
 
-use domicile_ledger::failure::Failure;
+use domicile_ledger::failure::TargetError;
 
 /// Receives the data that a connector exports.
 ///
@@ -19,11 +19,11 @@ pub trait ExportWriter: Send {
         &'a mut self,
         collection: &'a str,
         record: &'a Value,
-    ) -> BoxFuture<'a, Result<(), Failure>>;
+    ) -> BoxFuture<'a, Result<(), TargetError>>;
 
     /// Starts a file, under the name that it has in the target. Its content follows in calls to
     /// [`ExportWriter::write_bytes`], until another method is called.
-    fn file<'a>(&'a mut self, name: &'a str) -> BoxFuture<'a, Result<(), Failure>>;
+    fn file<'a>(&'a mut self, name: &'a str) -> BoxFuture<'a, Result<(), TargetError>>;
 
     /// Starts a file that holds a large value of the next record of `collection`. `field` is the
     /// value's path in that record, without array indexes. Connectors must use this instead of
@@ -33,12 +33,12 @@ pub trait ExportWriter: Send {
         _collection: &'a str,
         _field: &'a [&'a str],
         name: &'a str,
-    ) -> BoxFuture<'a, Result<(), Failure>> {
+    ) -> BoxFuture<'a, Result<(), TargetError>> {
         self.file(name)
     }
 
     /// Appends to the most recently started file.
-    fn bytes<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), Failure>>;
+    fn bytes<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), TargetError>>;
 }
 
 /// A table in the catalog of a SQL target.

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::connector::{Answer, Limits, Subject, unanswered};
 use crate::needs::{bounded, check_requirements, given_values};
 use domicile_api::rights_targets::IdentifierRequirements;
-use domicile_ledger::failure::Failure;
+use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::Evidence;
 
 /// A data subject in a batch.
@@ -24,7 +24,7 @@ pub struct Person<'a> {
 #[derive(Clone, Debug)]
 pub struct Fault {
     /// The error that is reported for the affected subjects.
-    pub failure: Failure,
+    pub failure: TargetError,
     /// Whether every subject would fail in the same way, so that bisecting the batch is pointless.
     pub whole: bool,
     /// Whether the connection must be discarded.
@@ -34,7 +34,7 @@ pub struct Fault {
 impl Fault {
     /// Creates an error that affects every subject and leaves the connection usable.
     #[must_use]
-    pub fn whole(failure: Failure) -> Self {
+    pub fn whole(failure: TargetError) -> Self {
         Self {
             failure,
             whole: true,
@@ -44,7 +44,7 @@ impl Fault {
 
     /// Creates an error that a single subject may have caused.
     #[must_use]
-    pub fn of_one(failure: Failure) -> Self {
+    pub fn of_one(failure: TargetError) -> Self {
         Self {
             failure,
             whole: false,
@@ -56,14 +56,14 @@ impl Fault {
     #[must_use]
     pub fn perhaps_done(self) -> Self {
         Self {
-            failure: self.failure.perhaps_done(),
+            failure: self.failure.mark_maybe_applied(),
             ..self
         }
     }
 }
 
 /// One slot for each data subject, which is `None` until the subject's result is known.
-pub type Answers<T> = Vec<Option<Result<T, Failure>>>;
+pub type Answers<T> = Vec<Option<Result<T, TargetError>>>;
 
 /// Validates the identifiers of each subject. Returns the subjects to process, and results that
 /// already hold an error for each subject with a missing or empty identifier or too many values.
@@ -108,9 +108,9 @@ pub struct Halving<'p> {
     begun: Instant,
     done_any: bool,
     /// The error of the last batch that was split.
-    last: Option<Failure>,
+    last: Option<TargetError>,
     /// The error that affects all subjects. Once it is set, no further batch is attempted.
-    end: Option<Failure>,
+    end: Option<TargetError>,
 }
 
 impl<'p> Halving<'p> {
@@ -162,7 +162,7 @@ impl<'p> Halving<'p> {
         &mut self,
         batch: &'p [Person<'p>],
         erased: Result<Vec<Evidence>, Fault>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), TargetError> {
         match erased {
             Ok(evidence) => {
                 self.done_any = true;
@@ -194,7 +194,7 @@ impl<'p> Halving<'p> {
         finished(self.answers)
     }
 
-    fn fill(&mut self, people: &[Person<'_>], failure: &Failure) {
+    fn fill(&mut self, people: &[Person<'_>], failure: &TargetError) {
         for person in people {
             if let Some(answer) = self.answers.get_mut(person.place) {
                 *answer = Some(Err(failure.clone()));
@@ -206,7 +206,7 @@ impl<'p> Halving<'p> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domicile_ledger::failure::Reason;
+    use domicile_ledger::failure::FailureReason;
     use domicile_ledger::model::Identifiers;
 
     #[test]
@@ -227,7 +227,7 @@ mod tests {
         while let Some((batch, _)) = halving.next_batch() {
             asked += 1;
             let poisoned = batch.iter().any(|person| person.place == 3);
-            let refused = Fault::of_one(Failure::new(Reason::Refused, "no"));
+            let refused = Fault::of_one(TargetError::new(FailureReason::Refused, "no"));
             let erased = if poisoned {
                 Err(refused)
             } else {

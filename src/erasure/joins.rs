@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use self::shared_rows::Referrer;
 use crate::rule_graph::{ForeignKey, Listed, RuleGraph, clears_only_matched_columns};
 use domicile_api::rights_targets::TableErasure;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// The evidence key for the tables in which an erasure kept rows that other data subjects share.
 pub const SHARED_ROWS_KEPT: &str = "sharedRowsKeptIn";
@@ -66,9 +66,9 @@ impl JoinError {
     }
 }
 
-impl From<JoinError> for Failure {
+impl From<JoinError> for TargetError {
     fn from(error: JoinError) -> Self {
-        Self::new(Reason::Refused, error.message)
+        Self::new(FailureReason::Refused, error.message)
     }
 }
 

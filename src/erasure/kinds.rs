@@ -5,7 +5,7 @@
 //! rows, such as those of a product that has the same ID as the customer.
 
 use crate::legacy_text;
-use domicile_ledger::model::{Finding, Weight};
+use domicile_ledger::model::{Finding, Severity};
 
 /// Name suffixes of ID columns.
 const NUMBERS: [&str; 4] = ["uuid", "id", "pk", "key"];
@@ -59,9 +59,9 @@ pub fn unsaid(table: &str, column: &str, kind: &str) -> Finding {
          unrelated rows, such as those of a product with the same ID. Add `only: {{{kind}: …}}` to the rule, with the value that {kind} \
          has for data subjects"
     );
-    Finding::new(Weight::LeavesOut, detail)
-        .about(format!("{table}.{column}"))
-        .legacy_detail(legacy_text::polymorphic_column(table, column, kind))
+    Finding::new(Severity::Omission, detail)
+        .with_object(format!("{table}.{column}"))
+        .with_legacy_detail(legacy_text::polymorphic_column(table, column, kind))
 }
 
 #[cfg(test)]

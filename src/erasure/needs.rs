@@ -4,7 +4,7 @@
 //! searches for.
 
 use domicile_api::rights_targets::IdentifierRequirements;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::Identifiers;
 use domicile_ledger::spelling::trim;
 
@@ -12,18 +12,18 @@ use domicile_ledger::spelling::trim;
 ///
 /// Fails if the identifier is missing or any of its values is empty. An empty value would match
 /// every data subject whose identifier is unknown.
-pub fn wanted<'a>(identifiers: &'a Identifiers, name: &str) -> Result<&'a str, Failure> {
+pub fn wanted<'a>(identifiers: &'a Identifiers, name: &str) -> Result<&'a str, TargetError> {
     let first = given_values(identifiers, name)?.first();
     first.map(String::as_str).ok_or_else(|| missing_error(name))
 }
 
 /// Returns the values of an optional identifier, and fails if any of them is empty. A rule matches
 /// nothing without a value.
-pub fn given_values<'a>(identifiers: &'a Identifiers, name: &str) -> Result<&'a [String], Failure> {
+pub fn given_values<'a>(identifiers: &'a Identifiers, name: &str) -> Result<&'a [String], TargetError> {
     let values = identifiers.values(name);
     if values.iter().any(|value| trim(value).is_empty()) {
-        return Err(Failure::new(
-            Reason::Identifier,
+        return Err(TargetError::new(
+            FailureReason::Identifier,
             format!(
                 "identifier {name} of the request is empty, and an empty value cannot identify a data subject"
             ),
@@ -37,14 +37,14 @@ pub fn given_values<'a>(identifiers: &'a Identifiers, name: &str) -> Result<&'a 
 pub fn check_requirements(
     identifiers: &Identifiers,
     requirements: &IdentifierRequirements,
-) -> Result<(), Failure> {
+) -> Result<(), TargetError> {
     let missing = requirements.missing(|name| identifiers.has(name));
     missing.map_or(Ok(()), |missing| Err(missing_error(&missing.description)))
 }
 
-fn missing_error(names: &str) -> Failure {
-    Failure::new(
-        Reason::Identifier,
+fn missing_error(names: &str) -> TargetError {
+    TargetError::new(
+        FailureReason::Identifier,
         format!(
             "the request has no {names}, which this target requires to find the data subject: obtain the missing value and submit the \
              request again"
@@ -56,14 +56,14 @@ fn missing_error(names: &str) -> Failure {
 const MOST_COMBINATIONS: usize = 100;
 
 /// Fails if the values of the identifiers in `names` form too many combinations for one rule.
-pub fn bounded(identifiers: &Identifiers, names: &[String]) -> Result<(), Failure> {
+pub fn bounded(identifiers: &Identifiers, names: &[String]) -> Result<(), TargetError> {
     let counts = names.iter().map(|name| identifiers.values(name).len());
     let combinations = counts.fold(1_usize, usize::saturating_mul);
     if combinations <= MOST_COMBINATIONS {
         return Ok(());
     }
-    Err(Failure::new(
-        Reason::Identifier,
+    Err(TargetError::new(
+        FailureReason::Identifier,
         format!(
             "the request has {combinations} combinations of {} values, and the limit is {MOST_COMBINATIONS}: split it into several \
              requests",
@@ -82,13 +82,13 @@ mod tests {
         assert_eq!(wanted(&of("12"), "a"), Ok("12"));
         for empty in ["", " ", "\t\n", "\u{200b}"] {
             let failure = wanted(&of(empty), "a").unwrap_err();
-            assert_eq!(failure.reason, Reason::Identifier);
+            assert_eq!(failure.reason, FailureReason::Identifier);
             // An empty value is also rejected next to a valid one.
             let two = Identifiers::from_iter([("a", "12"), ("a", empty)]);
             assert!(wanted(&two, "a").is_err());
         }
         let failure = wanted(&of("12"), "b").unwrap_err();
-        assert_eq!(failure.reason, Reason::Identifier);
+        assert_eq!(failure.reason, FailureReason::Identifier);
         assert!(failure.detail.contains(" b,"), "{failure}");
     }
 
@@ -99,7 +99,7 @@ mod tests {
         let names = |names: &[&str]| names.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>();
         assert!(bounded(&person, &names(&["a"])).is_ok());
         let failure = bounded(&person, &names(&["a", "b"])).unwrap_err();
-        assert_eq!(failure.reason, Reason::Identifier);
+        assert_eq!(failure.reason, FailureReason::Identifier);
         assert!(failure.detail.contains("110 combinations of a and b"));
     }
 }

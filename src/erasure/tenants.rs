@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use domicile_api::rights_targets::TableErasure;
 use domicile_api::schema_pattern::{SchemaPattern, qualify};
 use domicile_api::table_name;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Table names by schema. Has every schema that contains a table, with at least the tables that the
 /// rules name.
@@ -71,7 +71,7 @@ fn for_tenant(rule: &TableErasure, pattern: SchemaPattern<'_>, schema: &str) -> 
 
 /// Rejects a rule that finds its rows through the tables of many tenants. Their keys overlap, so
 /// the rule would match other data subjects.
-pub fn check_sources(rules: &[TableErasure]) -> Result<(), Failure> {
+pub fn check_sources(rules: &[TableErasure]) -> Result<(), TargetError> {
     let pattern_of = |name| SchemaPattern::split(name).map(|(pattern, _)| pattern);
     for rule in rules {
         let own = pattern_of(&rule.table);
@@ -84,7 +84,7 @@ pub fn check_sources(rules: &[TableErasure]) -> Result<(), Failure> {
                  pattern in both table names, or use `where`",
                 rule.table
             );
-            return Err(Failure::new(Reason::Refused, detail));
+            return Err(TargetError::new(FailureReason::Refused, detail));
         }
     }
     Ok(())

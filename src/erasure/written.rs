@@ -4,7 +4,7 @@
 use uuid::Uuid;
 
 use domicile_api::rights_targets::Likeness;
-use domicile_ledger::spelling::{codes, telephones, texts, trimmed_texts, whole_telephone};
+use domicile_ledger::spelling::{code_variants, phone_variants, text_variants, trimmed_text_variants, international_phone_number};
 
 /// The maximum length of a numeric identifier. Databases accept longer numbers.
 const LONGEST_NUMBER: usize = 1000;
@@ -19,14 +19,14 @@ pub fn spellings(
     identifier: &str,
 ) -> Vec<String> {
     match like {
-        Likeness::Text if is_text => texts(identifier),
+        Likeness::Text if is_text => text_variants(identifier),
         Likeness::Exact | Likeness::Text => vec![identifier.to_owned()],
-        Likeness::AnyCase => trimmed_texts(identifier),
-        Likeness::Code => codes(identifier),
-        Likeness::Telephone if is_text => telephones(identifier, country),
+        Likeness::AnyCase => trimmed_text_variants(identifier),
+        Likeness::Code => code_variants(identifier),
+        Likeness::Telephone if is_text => phone_variants(identifier, country),
         // Use only the international form, because a numeric column drops leading zeros: 01512
         // 3456789 would become a number in Texas.
-        Likeness::Telephone => whole_telephone(identifier, country).into_iter().collect(),
+        Likeness::Telephone => international_phone_number(identifier, country).into_iter().collect(),
     }
 }
 

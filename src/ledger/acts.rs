@@ -14,36 +14,36 @@ use uuid::Uuid;
 
 use super::Ledger;
 use super::error::LedgerError;
-use super::filing::{not_understood, view, word};
-use super::pool::Call;
-use super::types::Changed;
-use crate::model::State;
+use super::filing::{decode_error, decode_json, variant_name};
+use super::pool::Query;
+use super::types::ActionOutcome;
+use crate::model::RequestState;
 
-const ACT: Call = Call {
+const ACTION_QUERY: Query = Query {
     sql: "SELECT to_jsonb(gateway.act($1, $2, $3))",
     types: &[Type::UUID, Type::TEXT, Type::JSONB],
-    limit: Duration::from_secs(5),
+    timeout: Duration::from_secs(5),
 };
-const ACT_TRACKED: Call = Call {
+const TRACKED_ACTION_QUERY: Query = Query {
     sql: "SELECT to_jsonb(gateway.act_tracked($1, $2, $3))",
-    ..ACT
+    ..ACTION_QUERY
 };
-const ACT_ON_SEEN: Call = Call {
+const CONDITIONAL_ACTION_QUERY: Query = Query {
     sql: "SELECT desk.act($1, $2, $3, $4, $5)",
     types: &[Type::UUID, Type::TEXT, Type::JSONB, Type::TEXT, Type::INT8],
-    limit: Duration::from_secs(5),
+    timeout: Duration::from_secs(5),
 };
 
-const ACT_ON_SEVERAL: Call = Call {
+const BULK_ACTION_QUERY: Query = Query {
     sql: "SELECT desk.act_on_several($1, $2, $3, $4)",
     types: &[Type::UUID_ARRAY, Type::TEXT, Type::JSONB, Type::TEXT],
-    limit: Duration::from_secs(10),
+    timeout: Duration::from_secs(10),
 };
 
 /// An action that a user performs on a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "act", content = "details", rename_all = "kebab-case")]
-pub enum Act {
+pub enum RequestAction {
     /// Confirms the data subject's identity, so that the request is executed. Too late once the
     /// request is withdrawn, refused, unreadable or expired.
     Approve,
@@ -125,23 +125,23 @@ pub enum RefusalReason {
 /// Returns whether `text` looks like a legal citation, such as `Civ. Code 1798.105(d)(8)`. Rejects
 /// sentences, which could contain personal data.
 #[must_use]
-pub fn is_section(text: &str) -> bool {
-    let usual = |c: char| c.is_alphanumeric() || " .,()§-:/".contains(c);
+pub fn is_legal_citation(text: &str) -> bool {
+    let is_allowed = |c: char| c.is_alphanumeric() || " .,()§-:/".contains(c);
     (1..=40).contains(&text.chars().count())
-        && text.chars().all(usual)
+        && text.chars().all(is_allowed)
         && text.chars().any(|c| c.is_ascii_digit())
 }
 
 /// The fields of an audit log entry that are displayed to users.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct Deed {
+pub struct AuditEvent {
     /// The time of the action, by the ledger's clock.
     pub at: Timestamp,
     /// The acting user. `None` if the client did not record one, as in earlier releases.
     #[serde(default)]
     pub by: Option<String>,
     /// The serialized name of a [`RequestAction`], or of an action that this release does not know.
-    pub act: String,
+    #[serde(rename = "act")] pub action: String,
     /// The action's parameters.
     #[serde(default)]
     pub details: Value,
@@ -149,109 +149,109 @@ pub struct Deed {
 
 /// The version of a request that a user saw, for optimistic concurrency control.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Seen {
-    pub state: State,
+pub struct RequestVersion {
+    pub state: RequestState,
     /// The ID of the last audit entry that changed the request, or 0 if there is none.
-    pub entry: i64,
+    pub last_entry_id: i64,
 }
 
 /// The outcome of an action that is conditional on a [`RequestVersion`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Acted {
+pub enum ConditionalOutcome {
     /// The version matched, and the action was attempted with this outcome.
-    Changed(Changed),
+    Attempted(ActionOutcome),
     /// The request has changed, so nothing was done. Holds the latest user action, or `None` if the
     /// state changed without one.
-    Moved(Option<Deed>),
+    Conflict(Option<AuditEvent>),
 }
 
 /// The outcome of a bulk action.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
-pub struct Several {
+pub struct BulkOutcome {
     /// The number of requests to which the action was applied.
     pub changed: u32,
     /// The number of requests that the acting user submitted, and that another user must therefore
     /// approve.
     #[serde(default)]
-    pub own: u32,
+    #[serde(rename = "own")] pub needs_other_approver: u32,
     /// The number of remaining requests, which were left unchanged, for example because their state
     /// had changed.
-    pub others: u32,
+    #[serde(rename = "others")] pub skipped: u32,
 }
 
 impl Ledger {
     /// Applies an action on behalf of `actor`, whom the caller has authorized. On return, the
     /// change and its audit entry are replicated to the quorum. See [`RequestAction`] for
     /// action-specific errors.
-    pub async fn act(&self, id: Uuid, who: &str, act: &Act) -> Result<Changed, LedgerError> {
-        let answer = self.answer(&ACT, &[&id, &who, &deed(act)?]).await?;
-        changed(answer.as_str())
+    pub async fn apply_action(&self, id: Uuid, actor: &str, action: &RequestAction) -> Result<ActionOutcome, LedgerError> {
+        let response = self.query_json(&ACTION_QUERY, &[&id, &actor, &encode_action(action)?]).await?;
+        parse_outcome(response.as_str())
     }
 
     /// Like [`Self::apply_action`], for the gateway of a workflow with a desk. Enables response
     /// tracking first.
-    pub async fn act_tracked(
+    pub async fn apply_action_tracked(
         &self,
         id: Uuid,
-        who: &str,
-        act: &Act,
-    ) -> Result<Changed, LedgerError> {
-        let answer = self.answer(&ACT_TRACKED, &[&id, &who, &deed(act)?]).await?;
-        changed(answer.as_str())
+        actor: &str,
+        action: &RequestAction,
+    ) -> Result<ActionOutcome, LedgerError> {
+        let response = self.query_json(&TRACKED_ACTION_QUERY, &[&id, &actor, &encode_action(action)?]).await?;
+        parse_outcome(response.as_str())
     }
 
     /// Applies an action from the desk, only if the request still has the `expected` version. A
     /// repeated call applies the action only once.
-    pub async fn act_on_seen(
+    pub async fn apply_action_if_unchanged(
         &self,
         id: Uuid,
-        who: &str,
-        act: &Act,
-        seen: Seen,
-    ) -> Result<Acted, LedgerError> {
-        let of: [&(dyn ToSql + Sync); 5] =
-            [&id, &who, &deed(act)?, &word(&seen.state), &seen.entry];
-        let answer = self.answer(&ACT_ON_SEEN, &of).await?;
-        match answer.get("answer").and_then(Value::as_str) {
+        actor: &str,
+        action: &RequestAction,
+        expected: RequestVersion,
+    ) -> Result<ConditionalOutcome, LedgerError> {
+        let params: [&(dyn ToSql + Sync); 5] =
+            [&id, &actor, &encode_action(action)?, &variant_name(&expected.state), &expected.last_entry_id];
+        let response = self.query_json(&CONDITIONAL_ACTION_QUERY, &params).await?;
+        match response.get("answer").and_then(Value::as_str) {
             Some("moved") => {
-                let deed = answer.get("deed").cloned();
-                Ok(Acted::Moved(deed.map(view).transpose()?))
+                let event = response.get("deed").cloned();
+                Ok(ConditionalOutcome::Conflict(event.map(decode_json).transpose()?))
             }
-            other => changed(other).map(Acted::Changed),
+            other => parse_outcome(other).map(ConditionalOutcome::Attempted),
         }
     }
 
     /// Applies an action from the desk to those requests that are still in `expected_state`, in one
     /// transaction.
-    pub async fn act_on_several(
+    pub async fn apply_bulk_action(
         &self,
         ids: &[Uuid],
-        who: &str,
-        act: &Act,
-        seen: State,
-    ) -> Result<Several, LedgerError> {
-        let of: [&(dyn ToSql + Sync); 4] = [&ids, &who, &deed(act)?, &word(&seen)];
-        view(self.answer(&ACT_ON_SEVERAL, &of).await?)
+        actor: &str,
+        action: &RequestAction,
+        expected_state: RequestState,
+    ) -> Result<BulkOutcome, LedgerError> {
+        let params: [&(dyn ToSql + Sync); 4] = [&ids, &actor, &encode_action(action)?, &variant_name(&expected_state)];
+        decode_json(self.query_json(&BULK_ACTION_QUERY, &params).await?)
     }
 
-    async fn answer(&self, call: &Call, of: &[&(dyn ToSql + Sync)]) -> Result<Value, LedgerError> {
-        let rows = self.pool.rows(call, of).await?;
-        let row = rows.first().ok_or_else(not_understood)?;
+    async fn query_json(&self, query: &Query, params: &[&(dyn ToSql + Sync)]) -> Result<Value, LedgerError> {
+        let rows = self.pool.query(query, params).await?;
+        let row = rows.first().ok_or_else(decode_error)?;
         Ok(row.try_get(0)?)
     }
 }
 
-fn deed(act: &Act) -> Result<Value, LedgerError> {
-    serde_json::to_value(act).map_err(|_| not_understood())
+fn encode_action(action: &RequestAction) -> Result<Value, LedgerError> {
+    serde_json::to_value(action).map_err(|_| decode_error())
 }
 
-fn changed(said: Option<&str>) -> Result<Changed, LedgerError> {
-    match said {
-        Some("changed") => Ok(Changed::Yes),
-        Some("already") => Ok(Changed::Already),
-        Some("too-late") => Ok(Changed::TooLate),
-        Some("unknown") => Ok(Changed::Unknown),
-        Some("own") => Ok(Changed::Own),
-        _ => Err(not_understood()),
+fn parse_outcome(code: Option<&str>) -> Result<ActionOutcome, LedgerError> {
+    match code {
+        Some("changed") => Ok(ActionOutcome::Applied),
+        Some("already") => Ok(ActionOutcome::AlreadyApplied),
+        Some("too-late") => Ok(ActionOutcome::TooLate),
+        Some("unknown") => Ok(ActionOutcome::NotFound),
+        Some("own") => Ok(ActionOutcome::SelfApprovalDenied),
+        _ => Err(decode_error()),
     }
 }

@@ -21,49 +21,49 @@ use tokio_postgres::config::{SslMode, TargetSessionAttrs};
 use tokio_postgres::{AsyncMessage, Client};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use super::error::{CONNECTION, LedgerError};
+use super::error::{CONNECTION_FAILED, LedgerError};
 use domicile_shared::postgres::Database;
 use domicile_shared::postgres::client_config;
 use domicile_shared::tls::Certificate;
 
 /// The timeout of one connection attempt, including TLS and authentication.
-const ATTEMPT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to search for the primary. The caller then gets the cause of the failure, and decides
 /// whether to retry.
-const SEARCH: Duration = Duration::from_secs(2);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The initial delay between attempts on a host that is not the primary yet. Each attempt costs the
 /// host a backend process and a handshake while it is busy with a failover.
-const PAUSE: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_millis(200);
+const MIN_BACKOFF: Duration = Duration::from_millis(50);
+const MAX_BACKOFF: Duration = Duration::from_millis(200);
 /// How long sent data may remain unacknowledged before the peer counts as dead. Also the delay that
 /// a frozen host causes its clients.
-const UNACKNOWLEDGED: Duration = Duration::from_secs(3);
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The idle time before the first TCP keepalive probe, and the interval between probes.
-const SILENCE: Duration = Duration::from_secs(1);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum time for which an abandoned connection waits for the response to its last statement.
-const LINGER: Duration = Duration::from_secs(60);
+const MIN_LINGER: Duration = Duration::from_secs(60);
 
 /// Session settings, sent in the startup packet so that they precede every statement.
 /// `statement_timeout` is a backstop for statements that the client has abandoned.
-const OPTIONS: &str = "-c search_path=pg_catalog -c client_min_messages=warning -c statement_timeout=30s \
+const SESSION_OPTIONS: &str = "-c search_path=pg_catalog -c client_min_messages=warning -c statement_timeout=30s \
     -c lock_timeout=10s -c idle_in_transaction_session_timeout=10s -c default_transaction_isolation=read\\ committed \
     -c default_transaction_read_only=off -c TimeZone=UTC -c DateStyle=ISO -c jit=off";
 
 /// Opens connections to the ledger's primary, and caches which host that is.
 #[derive(Debug)]
-pub(super) struct Route {
+pub(super) struct PrimaryConnector {
     hosts: Vec<String>,
     config: tokio_postgres::Config,
-    tls: PathBuf,
+    tls_dir: PathBuf,
     /// The last error from loading the certificate, so that it is logged only once.
-    complaint: Mutex<Option<String>>,
+    last_tls_error: Mutex<Option<String>>,
     /// The index in `hosts` of the last known primary.
-    found: Arc<Mutex<Option<usize>>>,
-    searching: tokio::sync::Mutex<()>,
+    primary: Arc<Mutex<Option<usize>>>,
+    search_lock: tokio::sync::Mutex<()>,
 }
 
 /// A connection to the primary.
-pub(super) struct Link {
+pub(super) struct LedgerConnection {
     pub(super) client: Client,
     /// The number of warnings received so far.
     warnings: Arc<AtomicU64>,
@@ -71,50 +71,50 @@ pub(super) struct Link {
     pub(super) notified: Arc<tokio::sync::Notify>,
     /// The pool generation in which the connection was opened.
     pub(super) generation: u64,
-    _gone: tokio::sync::oneshot::Sender<()>,
+    _drop_signal: tokio::sync::oneshot::Sender<()>,
 }
 
-impl Link {
+impl LedgerConnection {
     fn new(
-        (client, connection): Connected,
-        at: Host,
+        (client, connection): ClientAndConnection,
+        host: HostHandle,
         generation: u64,
         permit: Option<OwnedSemaphorePermit>,
     ) -> Self {
-        let (gone, abandoned) = tokio::sync::oneshot::channel();
+        let (drop_signal, abandoned) = tokio::sync::oneshot::channel();
         let warnings = Arc::new(AtomicU64::new(0));
         let notified = Arc::new(tokio::sync::Notify::new());
-        let driven = drive(
+        let driver = drive_connection(
             connection,
-            at,
+            host,
             abandoned,
             warnings.clone(),
             notified.clone(),
             permit,
         );
-        tokio::spawn(driven);
+        tokio::spawn(driver);
         Self {
             client,
             warnings,
             notified,
             generation,
-            _gone: gone,
+            _drop_signal: drop_signal,
         }
     }
 
     /// Returns the number of warnings received so far. A statement that is canceled while it waits
     /// for the quorum *succeeds* with a warning: "the transaction has already committed locally,
     /// but might not have been replicated".
-    pub(super) fn warnings(&self) -> u64 {
+    pub(super) fn warning_count(&self) -> u64 {
         self.warnings.load(Ordering::Acquire)
     }
 }
 
-impl Route {
+impl PrimaryConnector {
     pub(super) fn new(
         database: &Database,
         user: &str,
-        tls: &Path,
+        tls_dir: &Path,
         application_name: &str,
     ) -> anyhow::Result<Self> {
         anyhow::ensure!(
@@ -127,26 +127,26 @@ impl Route {
             .dbname(&database.name)
             .user(user)
             .application_name(application_name)
-            .options(OPTIONS)
+            .options(SESSION_OPTIONS)
             .ssl_mode(SslMode::Require)
             .target_session_attrs(TargetSessionAttrs::ReadWrite)
-            .connect_timeout(ATTEMPT)
-            .tcp_user_timeout(UNACKNOWLEDGED)
-            .keepalives_idle(SILENCE)
-            .keepalives_interval(SILENCE)
+            .connect_timeout(CONNECT_TIMEOUT)
+            .tcp_user_timeout(TCP_USER_TIMEOUT)
+            .keepalives_idle(KEEPALIVE_INTERVAL)
+            .keepalives_interval(KEEPALIVE_INTERVAL)
             .keepalives_retries(3);
         Ok(Self {
             hosts: database.hosts.clone(),
             config,
-            tls: tls.to_owned(),
-            complaint: Mutex::default(),
-            found: Arc::default(),
-            searching: tokio::sync::Mutex::default(),
+            tls_dir: tls_dir.to_owned(),
+            last_tls_error: Mutex::default(),
+            primary: Arc::default(),
+            search_lock: tokio::sync::Mutex::default(),
         })
     }
 
     /// Also accepts connections to standbys.
-    pub(super) fn or_standby(mut self) -> Self {
+    pub(super) fn allow_standby(mut self) -> Self {
         self.config.target_session_attrs(TargetSessionAttrs::Any);
         self
     }
@@ -157,112 +157,112 @@ impl Route {
         &self,
         generation: u64,
         permit: Option<OwnedSemaphorePermit>,
-    ) -> Result<Link, LedgerError> {
-        let tls = self.tls().map_err(|e| {
-            let words = format!("{e:#}");
-            let mut complaint = self
-                .complaint
+    ) -> Result<LedgerConnection, LedgerError> {
+        let tls = self.load_tls_config().map_err(|e| {
+            let message = format!("{e:#}");
+            let mut last_error = self
+                .last_tls_error
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner);
-            if complaint.as_ref() != Some(&words) {
-                tracing::warn!(error = %words, "failed to load the client certificate for the ledger");
-                *complaint = Some(words);
+            if last_error.as_ref() != Some(&message) {
+                tracing::warn!(error = %message, "failed to load the client certificate for the ledger");
+                *last_error = Some(message);
             }
             LedgerError::Unavailable("failed to load the pod's client certificate")
         })?;
-        let at = |host| Host {
-            number: host,
-            found: self.found.clone(),
+        let host_handle = |host| HostHandle {
+            index: host,
+            primary: self.primary.clone(),
         };
-        if let Some((host, connected)) = self.revisit(&tls).await {
-            return Ok(Link::new(connected, at(host), generation, permit));
+        if let Some((host, connected)) = self.try_cached_primary(&tls).await {
+            return Ok(LedgerConnection::new(connected, host_handle(host), generation, permit));
         }
         // Only one caller searches at a time. The others wait, and then reuse its result.
-        let search = self.searching.lock().await;
-        if let Some((host, connected)) = self.revisit(&tls).await {
-            return Ok(Link::new(connected, at(host), generation, permit));
+        let search_guard = self.search_lock.lock().await;
+        if let Some((host, connected)) = self.try_cached_primary(&tls).await {
+            return Ok(LedgerConnection::new(connected, host_handle(host), generation, permit));
         }
-        let (host, connected) = Box::pin(self.search(&tls)).await?;
-        *self.found() = Some(host);
-        drop(search);
-        Ok(Link::new(connected, at(host), generation, permit))
+        let (host, connected) = Box::pin(self.search_primary(&tls)).await?;
+        *self.cached_primary() = Some(host);
+        drop(search_guard);
+        Ok(LedgerConnection::new(connected, host_handle(host), generation, permit))
     }
 
     /// Connects to the last known primary. Clears the cached host if that fails.
-    async fn revisit(&self, tls: &MakeRustlsConnect) -> Option<(usize, Connected)> {
-        let host = (*self.found())?;
-        let connected = Box::pin(self.attempt(host, tls)).await.ok();
+    async fn try_cached_primary(&self, tls: &MakeRustlsConnect) -> Option<(usize, ClientAndConnection)> {
+        let host = (*self.cached_primary())?;
+        let connected = Box::pin(self.connect_host(host, tls)).await.ok();
         if connected.is_none() {
-            self.found().take_if(|found| *found == host);
+            self.cached_primary().take_if(|cached| *cached == host);
         }
         Some((host, connected?))
     }
 
     /// Clears the cached primary after a connection failure. The primary may have moved, and the
     /// old host may hang instead of refusing connections.
-    pub(super) fn leave(&self) {
-        *self.found() = None;
+    pub(super) fn forget_primary(&self) {
+        *self.cached_primary() = None;
     }
 
-    fn found(&self) -> MutexGuard<'_, Option<usize>> {
-        self.found.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cached_primary(&self) -> MutexGuard<'_, Option<usize>> {
+        self.primary.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Tries all hosts concurrently and retries each one independently, so that an unresponsive
     /// host does not delay the retries on the others.
-    async fn search(&self, tls: &MakeRustlsConnect) -> Result<(usize, Connected), LedgerError> {
-        let deadline = Instant::now() + SEARCH;
-        let ask = |host, pause| async move {
-            sleep(pause).await;
-            (host, pause, self.attempt(host, tls).await)
+    async fn search_primary(&self, tls: &MakeRustlsConnect) -> Result<(usize, ClientAndConnection), LedgerError> {
+        let deadline = Instant::now() + SEARCH_TIMEOUT;
+        let try_host = |host, delay| async move {
+            sleep(delay).await;
+            (host, delay, self.connect_host(host, tls).await)
         };
-        let all = 0..self.hosts.len();
-        let mut unheard: BTreeSet<usize> = all.clone().collect();
-        let mut attempts: FuturesUnordered<_> = all.map(|host| ask(host, Duration::ZERO)).collect();
-        let mut worst = LedgerError::Unavailable("no primary was found");
-        while let Some((host, pause, attempt)) = attempts.next().await {
-            unheard.remove(&host);
+        let hosts = 0..self.hosts.len();
+        let mut pending: BTreeSet<usize> = hosts.clone().collect();
+        let mut attempts: FuturesUnordered<_> = hosts.map(|host| try_host(host, Duration::ZERO)).collect();
+        let mut error = LedgerError::Unavailable("no primary was found");
+        while let Some((host, delay, attempt)) = attempts.next().await {
+            pending.remove(&host);
             match attempt {
                 Ok(connected) => return Ok((host, connected)),
                 // An error from the primary is more informative than a standby's refusal of a
                 // read-write session.
-                Err(e @ (LedgerError::Full(_) | LedgerError::Refused(_))) => worst = e,
-                Err(LedgerError::Unavailable(why)) => {
-                    if matches!(worst, LedgerError::Unavailable(_)) && why != CONNECTION {
-                        worst = LedgerError::Unavailable(why);
+                Err(e @ (LedgerError::ResourceExhausted(_) | LedgerError::Rejected(_))) => error = e,
+                Err(LedgerError::Unavailable(cause)) => {
+                    if matches!(error, LedgerError::Unavailable(_)) && cause != CONNECTION_FAILED {
+                        error = LedgerError::Unavailable(cause);
                     }
-                    attempts.push(ask(host, (pause * 2).clamp(PAUSE, PAUSE_MAX)));
+                    attempts.push(try_host(host, (delay * 2).clamp(MIN_BACKOFF, MAX_BACKOFF)));
                 }
             }
-            let answered = !matches!(worst, LedgerError::Unavailable(_)) && unheard.is_empty();
-            if answered || Instant::now() >= deadline {
+            let is_conclusive = !matches!(error, LedgerError::Unavailable(_)) && pending.is_empty();
+            if is_conclusive || Instant::now() >= deadline {
                 break;
             }
         }
-        Err(worst)
+        Err(error)
     }
 
-    async fn attempt(
+    async fn connect_host(
         &self,
         host: usize,
         tls: &MakeRustlsConnect,
-    ) -> Result<Connected, LedgerError> {
+    ) -> Result<ClientAndConnection, LedgerError> {
         let mut config = self.config.clone();
         config.host(self.hosts.get(host).map_or("", String::as_str));
-        match tokio::time::timeout(ATTEMPT, config.connect(tls.clone())).await {
+        match tokio::time::timeout(CONNECT_TIMEOUT, config.connect(tls.clone())).await {
             Ok(Ok(connected)) => Ok(connected),
             Ok(Err(e)) => Err(LedgerError::from(&e)),
-            Err(_) => Err(LedgerError::Unavailable(CONNECTION)),
+            Err(_) => Err(LedgerError::Unavailable(CONNECTION_FAILED)),
         }
     }
 
-    fn tls(&self) -> anyhow::Result<MakeRustlsConnect> {
-        let certificate = Certificate::read(&self.tls)
-            .with_context(|| format!("failed to read {}", self.tls.display()))?
+    fn load_tls_config(&self) -> anyhow::Result<MakeRustlsConnect> {
+        let certificate = Certificate::read(&self.tls_dir)
+            .with_context(|| format!("failed to read {}", self.tls_dir.display()))?
             .with_context(|| {
                 format!(
                     "directory {} must contain ca.crt, tls.crt and tls.key",
-                    self.tls.display()
+                    self.tls_dir.display()
                 )
             })?;
         let pair = (certificate.cert(), certificate.key());
@@ -279,19 +279,19 @@ type Connection = tokio_postgres::Connection<
     <MakeRustlsConnect as tokio_postgres::tls::MakeTlsConnect<tokio_postgres::Socket>>::Stream,
 >;
 
-type Connected = (Client, Connection);
+type ClientAndConnection = (Client, Connection);
 
 /// The host of a connection, with a handle to the cached primary.
-struct Host {
-    number: usize,
-    found: Arc<Mutex<Option<usize>>>,
+struct HostHandle {
+    index: usize,
+    primary: Arc<Mutex<Option<usize>>>,
 }
 
-impl Host {
+impl HostHandle {
     /// Returns whether another host is now known to be the primary.
-    fn is_former(&self) -> bool {
-        let found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
-        found.is_some_and(|found| found != self.number)
+    fn is_former_primary(&self) -> bool {
+        let primary = self.primary.lock().unwrap_or_else(PoisonError::into_inner);
+        primary.is_some_and(|primary| primary != self.index)
     }
 }
 
@@ -301,22 +301,22 @@ impl Host {
 /// the socket would not terminate a backend that is waiting for the quorum, so such backends would
 /// pile up until the server ran out of connections. `permit` bounds their number. It is held until
 /// the connection closes, or until [`MIN_LINGER`] has passed and another host is the primary.
-async fn drive(
+async fn drive_connection(
     mut connection: Connection,
-    at: Host,
+    host: HostHandle,
     abandoned: tokio::sync::oneshot::Receiver<()>,
     warnings: Arc<AtomicU64>,
     notified: Arc<tokio::sync::Notify>,
     permit: Option<OwnedSemaphorePermit>,
 ) {
-    let limit = async {
+    let linger = async {
         let _ = abandoned.await;
-        sleep(LINGER).await;
-        while !at.is_former() {
-            sleep(SILENCE).await;
+        sleep(MIN_LINGER).await;
+        while !host.is_former_primary() {
+            sleep(KEEPALIVE_INTERVAL).await;
         }
     };
-    tokio::pin!(limit);
+    tokio::pin!(linger);
     loop {
         let message = std::future::poll_fn(|cx| connection.poll_message(cx));
         tokio::select! {
@@ -329,7 +329,7 @@ async fn drive(
                 // The caller sees the closed connection as an error on its next statement.
                 Some(Err(_)) | None => break,
             },
-            () = &mut limit => break,
+            () = &mut linger => break,
         }
     }
     drop(connection);

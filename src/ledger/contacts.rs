@@ -11,23 +11,23 @@ use uuid::Uuid;
 
 use super::Ledger;
 use super::error::LedgerError;
-use super::pool::Call;
+use super::pool::Query;
 use crate::sealing::Keyring;
 
 /// Contacts per transaction.
 const BATCH_SIZE: i32 = 500;
 
-const TRACK_RESPONSES: Call = Call {
+const TRACK_RESPONSES_QUERY: Query = Query {
     sql: "SELECT worker.track_responses($1, $2)",
     types: &[Type::INT8, Type::BOOL],
-    limit: Duration::from_secs(5),
+    timeout: Duration::from_secs(5),
 };
-const CLAIM_CONTACTS: Call = Call {
+const CLAIM_CONTACTS_QUERY: Query = Query {
     sql: "SELECT request, epoch, wrapped_key, sealed, today FROM worker.claim_contacts($1)",
     types: &[Type::INT4],
-    limit: Duration::from_secs(20),
+    timeout: Duration::from_secs(20),
 };
-const REPLACE_CONTACTS: Call = Call {
+const REPLACE_CONTACTS_QUERY: Query = Query {
     sql: "SELECT worker.replace_contacts($1, $2, $3, $4)",
     types: &[
         Type::UUID_ARRAY,
@@ -35,7 +35,7 @@ const REPLACE_CONTACTS: Call = Call {
         Type::BYTEA_ARRAY,
         Type::BYTEA_ARRAY,
     ],
-    limit: Duration::from_secs(20),
+    timeout: Duration::from_secs(20),
 };
 
 impl Ledger {
@@ -43,20 +43,20 @@ impl Ledger {
     /// keep a contact address. Ignored if the ledger has a later revision of the workflow.
     pub async fn track_responses(&self, revision: i64, has_desk: bool) -> Result<(), LedgerError> {
         let params: [&(dyn ToSql + Sync); 2] = [&revision, &has_desk];
-        self.pool.rows(&TRACK_RESPONSES, &params).await?;
+        self.pool.query(&TRACK_RESPONSES_QUERY, &params).await?;
         Ok(())
     }
 
     /// Deletes expired contacts and re-encrypts one batch of those that are due. Returns the number
     /// of contacts claimed, including unreadable ones. Call it again until that is 0.
     pub async fn rotate_contacts(&self, keyring: &Keyring) -> Result<usize, LedgerError> {
-        let rows = self.pool.rows(&CLAIM_CONTACTS, &[&BATCH_SIZE]).await?;
+        let rows = self.pool.query(&CLAIM_CONTACTS_QUERY, &[&BATCH_SIZE]).await?;
         let (mut requests, mut epochs) = (Vec::new(), Vec::new());
         let (mut wrapped_keys, mut ciphertexts) = (Vec::new(), Vec::new());
         let mut last_error = None;
         for row in &rows {
             let (request, today): (Uuid, Date) = (row.try_get(0)?, row.try_get(4)?);
-            let stored = keyring.open(request, row.try_get(1)?, row.try_get(2)?, row.try_get(3)?);
+            let stored = keyring.decrypt_identifiers(request, row.try_get(1)?, row.try_get(2)?, row.try_get(3)?);
             match stored.and_then(|stored| keyring.encrypt_contact(request, &stored, today)) {
                 Ok(contact) => {
                     requests.push(request);
@@ -74,7 +74,7 @@ impl Ledger {
         if !requests.is_empty() {
             let params: [&(dyn ToSql + Sync); 4] =
                 [&requests, &epochs, &wrapped_keys, &ciphertexts];
-            self.pool.rows(&REPLACE_CONTACTS, &params).await?;
+            self.pool.query(&REPLACE_CONTACTS_QUERY, &params).await?;
         }
         Ok(rows.len())
     }

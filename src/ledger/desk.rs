@@ -14,34 +14,34 @@ use tokio_postgres::types::Type;
 use uuid::Uuid;
 
 use super::Ledger;
-use super::acts::{Deed, Seen};
+use super::acts::{AuditEvent, RequestVersion};
 use super::error::LedgerError;
-use super::filing::{not_understood, view, word};
-use super::instances::{Answer, Instances, from_any};
-use super::pool::Call;
+use super::filing::{decode_error, decode_json, variant_name};
+use super::instances::{ReadResult, LedgerReader, select_with_lsn};
+use super::pool::Query;
 use super::types::{Cursor, RequestView};
-use crate::model::{Channel, Kind, State};
+use crate::model::{Channel, Kind, RequestState};
 
 /// The number at which the counts of the task list stop.
-pub const ENOUGH: u32 = 1_000;
+pub const TASK_COUNT_LIMIT: u32 = 1_000;
 /// The number of failures after which a step needs attention. With fewer, it may still recover on
 /// its own. Must match `functions/desk.sql`.
-pub const STUBBORN: u32 = 5;
+pub const PERSISTENT_FAILURE_THRESHOLD: u32 = 5;
 /// The number at which each count of the [`Overview`] stops, so that its cost does not grow with the ledger.
 pub const OVERVIEW_LIMIT: u32 = 10_000;
 
-const OVERVIEW: Call = Call {
-    sql: from_any!("desk.overview($1, $2)"),
+const OVERVIEW_QUERY: Query = Query {
+    sql: select_with_lsn!("desk.overview($1, $2)"),
     types: &[Type::INT4, Type::INT4],
-    limit: Duration::from_secs(3),
+    timeout: Duration::from_secs(3),
 };
-const FIND_BY_ID_SUFFIX: Call = Call {
+const FIND_BY_ID_SUFFIX_QUERY: Query = Query {
     sql: "SELECT desk.find_by_id_suffix($1, $2)",
     types: &[Type::TEXT, Type::INT4],
-    limit: Duration::from_secs(10),
+    timeout: Duration::from_secs(10),
 };
-const TO_DO: Call = Call {
-    sql: from_any!("desk.tasks($1, coalesce($2, '-infinity'), $3, $4, $5)"),
+const LIST_TASKS_QUERY: Query = Query {
+    sql: select_with_lsn!("desk.tasks($1, coalesce($2, '-infinity'), $3, $4, $5)"),
     types: &[
         Type::TEXT_ARRAY,
         Type::TIMESTAMPTZ,
@@ -49,10 +49,10 @@ const TO_DO: Call = Call {
         Type::INT4,
         Type::INT4,
     ],
-    limit: Duration::from_secs(3),
+    timeout: Duration::from_secs(3),
 };
-const OPEN: Call = Call {
-    sql: from_any!(
+const LIST_OPEN_QUERY: Query = Query {
+    sql: select_with_lsn!(
         "desk.open($1, $2, coalesce($3, 'infinity'), coalesce($4, '-infinity'), $5, $6)"
     ),
     types: &[
@@ -63,10 +63,10 @@ const OPEN: Call = Call {
         Type::UUID,
         Type::INT4,
     ],
-    limit: Duration::from_secs(3),
+    timeout: Duration::from_secs(3),
 };
-const ENDED: Call = Call {
-    sql: from_any!("desk.ended($1, $2, coalesce($3, 'infinity'), $4, $5)"),
+const LIST_CLOSED_QUERY: Query = Query {
+    sql: select_with_lsn!("desk.ended($1, $2, coalesce($3, 'infinity'), $4, $5)"),
     types: &[
         Type::TEXT_ARRAY,
         Type::TEXT,
@@ -74,28 +74,28 @@ const ENDED: Call = Call {
         Type::UUID,
         Type::INT4,
     ],
-    limit: Duration::from_secs(3),
+    timeout: Duration::from_secs(3),
 };
-const ONE: Call = Call {
-    sql: from_any!("desk.view($1)"),
+const REQUEST_DETAILS_QUERY: Query = Query {
+    sql: select_with_lsn!("desk.view($1)"),
     types: &[Type::UUID],
-    limit: Duration::from_secs(3),
+    timeout: Duration::from_secs(3),
 };
 
 /// A manual task that a request needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Work {
+pub enum TaskKind {
     /// Verify the data subject's identity.
     Approve,
     /// Check why no target had data for the data subject.
-    NobodyFound,
+    #[serde(rename = "nobody-found")] ReviewNoMatch,
     /// Execute a correction or an opt-out.
-    CarryOut,
+    #[serde(rename = "carry-out")] ExecuteManually,
     /// Deliver the export to the data subject.
-    HandOver,
+    #[serde(rename = "hand-over")] DeliverExport,
     /// Resubmit the request with an identifier that a target needs.
-    FileAgain,
+    #[serde(rename = "file-again")] Resubmit,
     /// Send the acknowledgment that a law requires. A request can have another task at the same
     /// time.
     Acknowledge,
@@ -103,13 +103,13 @@ pub enum Work {
     Respond,
 }
 
-impl Work {
+impl TaskKind {
     pub const ALL: [Self; 7] = [
         Self::Approve,
-        Self::NobodyFound,
-        Self::CarryOut,
-        Self::HandOver,
-        Self::FileAgain,
+        Self::ReviewNoMatch,
+        Self::ExecuteManually,
+        Self::DeliverExport,
+        Self::Resubmit,
         Self::Acknowledge,
         Self::Respond,
     ];
@@ -117,14 +117,14 @@ impl Work {
 
 /// A request in one of the desk's lists.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct Entry {
+pub struct RequestRow {
     pub id: Uuid,
     pub kind: Kind,
     /// The applicable laws. Kept as strings, because a newer gateway may use a regime that this
     /// release does not know.
     pub regimes: Vec<String>,
     pub channel: Channel,
-    pub state: State,
+    pub state: RequestState,
     /// Whether the request is done at every target, but held because of an unaccepted omission.
     #[serde(default)]
     pub held: bool,
@@ -135,10 +135,10 @@ pub struct Entry {
     pub extended: bool,
     /// The pending manual task. Set only in the task list.
     #[serde(default)]
-    pub work: Option<Work>,
+    #[serde(rename = "work")] pub task: Option<TaskKind>,
     /// When the task is due. Can be earlier than the response deadline.
     #[serde(default)]
-    pub work_due: Option<Timestamp>,
+    #[serde(rename = "work_due")] pub task_due: Option<Timestamp>,
     /// Targets that need another identifier.
     #[serde(default)]
     pub targets: Vec<String>,
@@ -160,12 +160,12 @@ pub struct Entry {
     pub outcome: Option<String>,
 }
 
-impl Entry {
+impl RequestRow {
     /// Returns the pagination cursor that continues after this row.
     #[must_use]
     pub fn cursor(&self) -> Cursor {
         Cursor {
-            at: self.work_due.or(self.closed_at).unwrap_or(self.deadline),
+            at: self.task_due.or(self.closed_at).unwrap_or(self.deadline),
             id: self.id,
         }
     }
@@ -173,7 +173,7 @@ impl Entry {
 
 /// A problem that blocks requests and that only an administrator can fix.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct TargetTrouble {
+pub struct RequestBlocker {
     /// The affected target. `None` if the cause is an omission in the workflow's rules.
     #[serde(default)]
     pub target: Option<String>,
@@ -187,26 +187,26 @@ pub struct TargetTrouble {
     pub waiting: u32,
     /// The earliest deadline of the blocked requests. `None` if the count reached the cap.
     #[serde(default)]
-    pub nearest: Option<Timestamp>,
+    #[serde(rename = "nearest")] pub nearest_deadline: Option<Timestamp>,
 }
 
 /// One page of manual tasks, earliest deadline first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-pub struct ToDo {
-    pub entries: Vec<Entry>,
+pub struct TaskList {
+    pub entries: Vec<RequestRow>,
     /// The number of tasks of each kind, capped at [`TASK_COUNT_LIMIT`].
-    pub counts: BTreeMap<Work, u32>,
+    pub counts: BTreeMap<TaskKind, u32>,
     /// Problems that need an administrator.
-    pub troubles: Vec<TargetTrouble>,
+    #[serde(rename = "troubles")] pub blockers: Vec<RequestBlocker>,
 }
 
 /// A request with its audit history.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct Case {
+pub struct RequestDetails {
     #[serde(flatten)]
     pub view: RequestView,
     /// User actions on the request, newest first.
-    pub deeds: Vec<Deed>,
+    #[serde(rename = "deeds")] pub history: Vec<AuditEvent>,
     /// The state of the final response. Set only for a closed request that requires one.
     #[serde(default)]
     pub response: Option<FinalResponse>,
@@ -223,7 +223,7 @@ pub struct FinalResponse {
     pub contact_expires_at: Option<Timestamp>,
 }
 
-impl Case {
+impl RequestDetails {
     /// Returns whether the request is closed and still on the task list for its final response.
     #[must_use]
     pub fn is_response_pending(&self) -> bool {
@@ -233,10 +233,10 @@ impl Case {
 
     /// Returns the version to pass to [`Ledger::apply_action_if_unchanged`].
     #[must_use]
-    pub fn seen(&self) -> Seen {
-        Seen {
+    pub fn version(&self) -> RequestVersion {
+        RequestVersion {
             state: self.view.state,
-            entry: self.last_entry,
+            last_entry_id: self.last_entry,
         }
     }
 }
@@ -245,7 +245,7 @@ impl Case {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OpenFilter {
     /// The states to include.
-    pub states: Vec<State>,
+    pub states: Vec<RequestState>,
     /// If set, only requests of this kind.
     pub kind: Option<Kind>,
     /// If set, only requests whose deadline is before this time.
@@ -289,91 +289,91 @@ impl Ledger {
         &self,
         suffix: &str,
         limit: u16,
-    ) -> Result<Vec<Entry>, LedgerError> {
+    ) -> Result<Vec<RequestRow>, LedgerError> {
         let limit = i32::from(limit);
-        let parameters: [&(dyn tokio_postgres::types::ToSql + Sync); 2] = [&suffix, &limit];
-        let rows = self.pool.rows(&FIND_BY_ID_SUFFIX, &parameters).await?;
-        let entries: Value = rows.first().ok_or_else(not_understood)?.try_get(0)?;
-        view(entries)
+        let params: [&(dyn tokio_postgres::types::ToSql + Sync); 2] = [&suffix, &limit];
+        let rows = self.pool.query(&FIND_BY_ID_SUFFIX_QUERY, &params).await?;
+        let entries: Value = rows.first().ok_or_else(decode_error)?.try_get(0)?;
+        decode_json(entries)
     }
 }
 
-impl Instances {
+impl LedgerReader {
     /// Returns the overview, with a trend over the last `weeks` weeks.
-    pub async fn overview(&self, weeks: u8) -> Result<Answer<Overview>, LedgerError> {
+    pub async fn overview(&self, weeks: u8) -> Result<ReadResult<Overview>, LedgerError> {
         let limit = i32::try_from(OVERVIEW_LIMIT).unwrap_or(i32::MAX);
-        let parameters = vec![boxed(i32::from(weeks)), boxed(limit)];
-        self.ask(&OVERVIEW, parameters).await?.read(view)
+        let params = vec![boxed(i32::from(weeks)), boxed(limit)];
+        self.query(&OVERVIEW_QUERY, params).await?.try_map(decode_json)
     }
 
     /// Returns up to `limit` tasks of the given kinds, starting after the cursor.
-    pub async fn to_do(
+    pub async fn list_tasks(
         &self,
-        work: &[Work],
+        kinds: &[TaskKind],
         after: Option<Cursor>,
-        most: u16,
-    ) -> Result<Answer<ToDo>, LedgerError> {
-        let work: Vec<String> = work.iter().map(word).collect();
-        let (at, id) = place(after, Uuid::nil());
-        let enough = i32::try_from(ENOUGH).unwrap_or(i32::MAX);
-        let of = vec![
-            boxed(work),
+        limit: u16,
+    ) -> Result<ReadResult<TaskList>, LedgerError> {
+        let kinds: Vec<String> = kinds.iter().map(variant_name).collect();
+        let (at, id) = cursor_params(after, Uuid::nil());
+        let count_limit = i32::try_from(TASK_COUNT_LIMIT).unwrap_or(i32::MAX);
+        let params = vec![
+            boxed(kinds),
             boxed(at),
             boxed(id),
-            boxed(i32::from(most)),
-            boxed(enough),
+            boxed(i32::from(limit)),
+            boxed(count_limit),
         ];
-        self.ask(&TO_DO, of).await?.read(view)
+        self.query(&LIST_TASKS_QUERY, params).await?.try_map(decode_json)
     }
 
     /// Returns up to `limit` open requests in deadline order, starting after the cursor.
-    pub async fn open(
+    pub async fn list_open(
         &self,
         filter: &OpenFilter,
         after: Option<Cursor>,
-        most: u16,
-    ) -> Result<Answer<Vec<Entry>>, LedgerError> {
-        let states: Vec<String> = filter.states.iter().map(word).collect();
-        let (at, id) = place(after, Uuid::nil());
-        let of = vec![
+        limit: u16,
+    ) -> Result<ReadResult<Vec<RequestRow>>, LedgerError> {
+        let states: Vec<String> = filter.states.iter().map(variant_name).collect();
+        let (at, id) = cursor_params(after, Uuid::nil());
+        let params = vec![
             boxed(states),
-            boxed(filter.kind.as_ref().map(word)),
+            boxed(filter.kind.as_ref().map(variant_name)),
             boxed(filter.due_before),
             boxed(at),
             boxed(id),
-            boxed(i32::from(most)),
+            boxed(i32::from(limit)),
         ];
-        self.ask(&OPEN, of).await?.read(view)
+        self.query(&LIST_OPEN_QUERY, params).await?.try_map(decode_json)
     }
 
     /// Returns up to `limit` closed requests in the given states, most recently closed first,
     /// starting before the cursor.
-    pub async fn ended(
+    pub async fn list_closed(
         &self,
-        states: &[State],
+        states: &[RequestState],
         kind: Option<Kind>,
         before: Option<Cursor>,
-        most: u16,
-    ) -> Result<Answer<Vec<Entry>>, LedgerError> {
-        let states: Vec<String> = states.iter().map(word).collect();
-        let (at, id) = place(before, Uuid::max());
-        let of = vec![
+        limit: u16,
+    ) -> Result<ReadResult<Vec<RequestRow>>, LedgerError> {
+        let states: Vec<String> = states.iter().map(variant_name).collect();
+        let (at, id) = cursor_params(before, Uuid::max());
+        let params = vec![
             boxed(states),
-            boxed(kind.as_ref().map(word)),
+            boxed(kind.as_ref().map(variant_name)),
             boxed(at),
             boxed(id),
-            boxed(i32::from(most)),
+            boxed(i32::from(limit)),
         ];
-        self.ask(&ENDED, of).await?.read(view)
+        self.query(&LIST_CLOSED_QUERY, params).await?.try_map(decode_json)
     }
 
     /// Returns the details of a request, or `None` if it does not exist.
-    pub async fn request(&self, id: Uuid) -> Result<Answer<Option<Case>>, LedgerError> {
-        let read = |found: Value| {
-            let found = (!found.is_null()).then(|| view(found));
-            found.transpose()
+    pub async fn get_request(&self, id: Uuid) -> Result<ReadResult<Option<RequestDetails>>, LedgerError> {
+        let decode = |value: Value| {
+            let value = (!value.is_null()).then(|| decode_json(value));
+            value.transpose()
         };
-        self.ask(&ONE, vec![boxed(id)]).await?.read(read)
+        self.query(&REQUEST_DETAILS_QUERY, vec![boxed(id)]).await?.try_map(decode)
     }
 }
 
@@ -383,6 +383,6 @@ fn boxed<T: tokio_postgres::types::ToSql + Sync + Send + 'static>(
     Box::new(value)
 }
 
-fn place(after: Option<Cursor>, otherwise: Uuid) -> (Option<Timestamp>, Uuid) {
-    after.map_or((None, otherwise), |a| (Some(a.at), a.id))
+fn cursor_params(cursor: Option<Cursor>, default_id: Uuid) -> (Option<Timestamp>, Uuid) {
+    cursor.map_or((None, default_id), |a| (Some(a.at), a.id))
 }

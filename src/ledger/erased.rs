@@ -14,28 +14,28 @@ use std::io::Read as _;
 /// The data subjects that one transaction erased, and the rules that it applied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Erased {
+pub struct ErasureJournalEntry {
     /// Includes data subjects without a match, because an older backup may contain their data.
-    pub people: Vec<Identifiers>,
+    #[serde(rename = "people")] pub subjects: Vec<Identifiers>,
     /// The rules that select the data subjects' rows.
     pub rules: Vec<TableErasure>,
 }
 
-impl Erased {
+impl ErasureJournalEntry {
     /// Encrypts the entry for an age recipient. Fails if `recipient` is not a valid public key.
-    pub fn seal(&self, recipient: &str) -> Result<Vec<u8>, String> {
-        let plain = serde_json::to_vec(self)
+    pub fn encrypt(&self, recipient: &str) -> Result<Vec<u8>, String> {
+        let plaintext = serde_json::to_vec(self)
             .map_err(|_| "failed to serialize the entry as JSON".to_owned())?;
-        sealing::seal(recipient, &plain)
+        sealing::seal(recipient, &plaintext)
     }
 
     /// Decrypts and parses an entry. Fails if no key matches or the content is invalid.
-    pub fn open(keys: &Keys, sealed: &[u8]) -> Result<Self, String> {
-        let mut plain = Vec::new();
-        let read = keys.open(sealed)?.read_to_end(&mut plain);
+    pub fn decrypt(keys: &Keys, ciphertext: &[u8]) -> Result<Self, String> {
+        let mut plaintext = Vec::new();
+        let read = keys.open(ciphertext)?.read_to_end(&mut plaintext);
         read.map_err(|e| format!("is corrupt: {e}"))?;
         // Discard the parser's error, which could quote an identifier.
-        serde_json::from_slice(&plain)
+        serde_json::from_slice(&plaintext)
             .map_err(|_| "does not contain a valid list of data subjects and rules".to_owned())
     }
 }
@@ -46,9 +46,9 @@ mod tests {
     use domicile_shared::sealing::KeyPair;
 
     #[test]
-    fn only_the_keys_of_the_backups_open_it() {
+    fn only_backup_keys_decrypt_entry() {
         let (key, other) = (KeyPair::new(), KeyPair::new());
-        let people = vec![
+        let subjects = vec![
             [("mail", "a@example.org"), ("mail", "b@example.org")]
                 .into_iter()
                 .collect(),
@@ -60,10 +60,10 @@ mod tests {
             columns,
             ..TableErasure::default()
         }];
-        let erased = Erased { people, rules };
-        let sealed = erased.seal(&key.public).unwrap();
-        let open = |key: &KeyPair| Erased::open(&Keys::new([key.private()]).unwrap(), &sealed);
-        assert_eq!(open(&key), Ok(erased));
-        assert!(open(&other).is_err());
+        let entry = ErasureJournalEntry { subjects, rules };
+        let ciphertext = entry.encrypt(&key.public).unwrap();
+        let decrypt = |key: &KeyPair| ErasureJournalEntry::decrypt(&Keys::new([key.private()]).unwrap(), &ciphertext);
+        assert_eq!(decrypt(&key), Ok(entry));
+        assert!(decrypt(&other).is_err());
     }
 }

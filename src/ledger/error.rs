@@ -14,24 +14,24 @@ pub enum LedgerError {
     Unavailable(&'static str),
     /// The ledger is out of resources, such as disk space or connections. Nothing was changed.
     #[error("the ledger is out of resources: {0}")]
-    Full(&'static str),
+    ResourceExhausted(&'static str),
     /// The ledger rejected the operation, and a retry would fail too. Nothing was changed. Holds
     /// the SQLSTATE; codes that start with `DR` are defined by the ledger.
     #[error("the ledger rejected the operation (SQLSTATE {0})")]
-    Refused(String),
+    Rejected(String),
 }
 
-pub(super) const CONNECTION: &str = "the connection failed";
-pub(super) const SLOW: &str = "timed out waiting for a response";
-pub(super) const STOPS: &str = "PostgreSQL is shutting down or starting up";
-pub(super) const NO_PRIMARY: &str = "the instance is not the primary";
-pub(super) const ENDED: &str = "PostgreSQL terminated the session";
-pub(super) const UNCONFIRMED: &str = "the synchronous standbys did not confirm the commit";
+pub(super) const CONNECTION_FAILED: &str = "the connection failed";
+pub(super) const RESPONSE_TIMED_OUT: &str = "timed out waiting for a response";
+pub(super) const SERVER_RESTARTING: &str = "PostgreSQL is shutting down or starting up";
+pub(super) const NOT_PRIMARY: &str = "the instance is not the primary";
+pub(super) const SESSION_TERMINATED: &str = "PostgreSQL terminated the session";
+pub(super) const COMMIT_UNCONFIRMED: &str = "the synchronous standbys did not confirm the commit";
 
 impl LedgerError {
     /// Returns whether the connection that produced this error must be discarded.
-    pub(super) fn spoils_connection(&self) -> bool {
-        matches!(self, Self::Unavailable(why) if [CONNECTION, SLOW, STOPS, ENDED, NO_PRIMARY].contains(why))
+    pub(super) fn invalidates_connection(&self) -> bool {
+        matches!(self, Self::Unavailable(cause) if [CONNECTION_FAILED, RESPONSE_TIMED_OUT, SERVER_RESTARTING, SESSION_TERMINATED, NOT_PRIMARY].contains(cause))
     }
 }
 
@@ -39,13 +39,13 @@ impl LedgerError {
 impl From<&tokio_postgres::Error> for LedgerError {
     fn from(error: &tokio_postgres::Error) -> Self {
         let Some(error) = error.as_db_error() else {
-            return Self::Unavailable(CONNECTION);
+            return Self::Unavailable(CONNECTION_FAILED);
         };
-        let ended = matches!(
+        let is_fatal = matches!(
             error.parsed_severity(),
             Some(Severity::Fatal | Severity::Panic)
         );
-        by_code(error.code(), ended)
+        classify_sqlstate(error.code(), is_fatal)
     }
 }
 
@@ -56,15 +56,15 @@ impl From<tokio_postgres::Error> for LedgerError {
 }
 
 /// Maps a SQLSTATE to an error. `is_fatal` means that the error also terminated the session.
-fn by_code(code: &SqlState, ended: bool) -> LedgerError {
+fn classify_sqlstate(code: &SqlState, is_fatal: bool) -> LedgerError {
     match code.code() {
-        "53100" => LedgerError::Full("its disk is full"),
-        "53200" => LedgerError::Full("its memory is exhausted"),
-        "53300" => LedgerError::Full("its connection limit is reached"),
-        "53000" | "53400" => LedgerError::Full("its resource limits are exceeded"),
+        "53100" => LedgerError::ResourceExhausted("its disk is full"),
+        "53200" => LedgerError::ResourceExhausted("its memory is exhausted"),
+        "53300" => LedgerError::ResourceExhausted("its connection limit is reached"),
+        "53000" | "53400" => LedgerError::ResourceExhausted("its resource limits are exceeded"),
         // The server is shutting down, starting up, or no longer the primary.
-        "57P01" | "57P02" | "57P03" | "57P04" | "57P05" => LedgerError::Unavailable(STOPS),
-        "25006" => LedgerError::Unavailable(NO_PRIMARY),
+        "57P01" | "57P02" | "57P03" | "57P04" | "57P05" => LedgerError::Unavailable(SERVER_RESTARTING),
+        "25006" => LedgerError::Unavailable(NOT_PRIMARY),
         "57014" | "55P03" | "25P03" | "25P04" => {
             LedgerError::Unavailable("a statement, lock or transaction timeout expired")
         }
@@ -77,12 +77,12 @@ fn by_code(code: &SqlState, ended: bool) -> LedgerError {
         ),
         // An I/O error, which may be transient.
         "58000" | "58030" => LedgerError::Unavailable("PostgreSQL reported an I/O or system error"),
-        other if other.starts_with("08") => LedgerError::Unavailable(CONNECTION),
+        other if other.starts_with("08") => LedgerError::Unavailable(CONNECTION_FAILED),
         // A fatal internal error is a problem of the server, not of the statement. For example, a
         // session that starts while the disk is full fails with "could not write init file".
         // Treating that as a rejection would tell clients that their request is invalid.
-        other if ended && other.starts_with("XX") => LedgerError::Unavailable(ENDED),
-        other => LedgerError::Refused(other.to_owned()),
+        other if is_fatal && other.starts_with("XX") => LedgerError::Unavailable(SESSION_TERMINATED),
+        other => LedgerError::Rejected(other.to_owned()),
     }
 }
 
@@ -91,19 +91,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_are_told_apart_by_what_to_do() {
-        let of = |code: &str| by_code(&SqlState::from_code(code), false);
-        assert!(matches!(of("53100"), LedgerError::Full(_)));
-        assert!(matches!(of("53300"), LedgerError::Full(_)));
+    fn classifies_sqlstates() {
+        let classify = |code: &str| classify_sqlstate(&SqlState::from_code(code), false);
+        assert!(matches!(classify("53100"), LedgerError::ResourceExhausted(_)));
+        assert!(matches!(classify("53300"), LedgerError::ResourceExhausted(_)));
         for code in ["57P01", "25006", "08006", "40P01", "57014", "42883"] {
-            assert!(matches!(of(code), LedgerError::Unavailable(_)), "{code}");
+            assert!(matches!(classify(code), LedgerError::Unavailable(_)), "{code}");
         }
-        assert_eq!(of("23514"), LedgerError::Refused("23514".to_owned()));
-        assert_eq!(of("DR001"), LedgerError::Refused("DR001".to_owned()));
+        assert_eq!(classify("23514"), LedgerError::Rejected("23514".to_owned()));
+        assert_eq!(classify("DR001"), LedgerError::Rejected("DR001".to_owned()));
         // An internal error, first at statement level and then at session level.
-        assert_eq!(of("XX000"), LedgerError::Refused("XX000".to_owned()));
-        let ended = by_code(&SqlState::INTERNAL_ERROR, true);
-        assert_eq!(ended, LedgerError::Unavailable(ENDED));
-        assert!(ended.spoils_connection());
+        assert_eq!(classify("XX000"), LedgerError::Rejected("XX000".to_owned()));
+        let fatal = classify_sqlstate(&SqlState::INTERNAL_ERROR, true);
+        assert_eq!(fatal, LedgerError::Unavailable(SESSION_TERMINATED));
+        assert!(fatal.invalidates_connection());
     }
 }

@@ -118,11 +118,11 @@ pub fn has_fields(key: &str) -> bool {
 
 /// Returns the entries in display order. Unknown keys come last.
 #[must_use]
-pub fn sorted(fields: &Map<String, Value>) -> Vec<(&String, &Value)> {
+pub fn sorted_fields(fields: &Map<String, Value>) -> Vec<(&String, &Value)> {
     let rank = |key: &str| {
         LABELS
             .iter()
-            .position(|(known, _)| *known == key)
+            .position(|(known_key, _)| *known_key == key)
             .unwrap_or(LABELS.len())
     };
     let mut fields: Vec<(&String, &Value)> = fields.iter().collect();
@@ -147,21 +147,21 @@ pub fn label(key: &str, value: &Value) -> String {
     if let Some(known) = known {
         return known.to_owned();
     }
-    let mut words = String::new();
+    let mut derived_label = String::new();
     let mut after_lowercase = false;
     for letter in key.chars() {
         if after_lowercase && letter.is_ascii_uppercase() {
-            words.push(' ');
+            derived_label.push(' ');
         }
-        words.push(letter.to_ascii_lowercase());
+        derived_label.push(letter.to_ascii_lowercase());
         after_lowercase = letter.is_ascii_lowercase();
     }
-    words
+    derived_label
 }
 
 /// Formats the value of an entry that holds a Unix time. Returns `None` for any other entry.
 #[must_use]
-pub fn unix_time(key: &str, value: &Value) -> Option<String> {
+pub fn format_unix_time(key: &str, value: &Value) -> Option<String> {
     let time = |seconds: &Value| {
         Timestamp::from_second(seconds.as_i64()?)
             .ok()
@@ -178,20 +178,20 @@ pub fn unix_time(key: &str, value: &Value) -> Option<String> {
 
 /// Formats a scalar, or a non-empty list of scalars, on one line.
 #[must_use]
-pub fn inline(value: &Value) -> Option<String> {
+pub fn format_inline(value: &Value) -> Option<String> {
     match value {
         Value::Array(items) if !items.is_empty() => Some(
             items
                 .iter()
-                .map(scalar)
+                .map(format_scalar)
                 .collect::<Option<Vec<_>>>()?
                 .join(", "),
         ),
-        _ => scalar(value),
+        _ => format_scalar(value),
     }
 }
 
-fn scalar(value: &Value) -> Option<String> {
+fn format_scalar(value: &Value) -> Option<String> {
     Some(match value {
         Value::Null => "unknown".to_owned(),
         Value::Bool(true) => "yes".to_owned(),

@@ -8,7 +8,7 @@ use std::fmt;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::model::{Evidence, Kind, Outcome};
+use crate::model::{Evidence, Kind, FinalOutcome};
 use crate::types::{RequestView, StepView};
 
 /// The `withhold` entry that covers all data of a target.
@@ -96,11 +96,11 @@ impl StepView {
 
     /// Returns the exported columns and fields whose names suggest a secret.
     pub fn possible_secrets(&self) -> impl Iterator<Item = &str> {
-        self.names(Evidence::POSSIBLE_SECRETS)
+        self.evidence_names(Evidence::POSSIBLE_SECRETS)
     }
 
     /// Returns the names that the evidence lists under `key`.
-    fn names(&self, key: &'static str) -> impl Iterator<Item = &str> {
+    fn evidence_names(&self, key: &'static str) -> impl Iterator<Item = &str> {
         let list = self.evidence_at(key).and_then(Value::as_array);
         list.into_iter().flatten().filter_map(Value::as_str)
     }
@@ -125,7 +125,7 @@ impl RequestView {
                     cause,
                 });
             };
-            if step.outcome == Some(Outcome::Retired) {
+            if step.outcome == Some(FinalOutcome::Retired) {
                 match step.evidence_at("reason").and_then(Value::as_str) {
                     // Another step has searched the same system.
                     Some("renamed") => {}
@@ -142,25 +142,25 @@ impl RequestView {
                 let name = Some(entry).filter(|entry| *entry != WITHHOLD_ALL);
                 add(name, OmissionCause::Withheld { count });
             }
-            for topic in step.names(Evidence::NOT_READ) {
+            for topic in step.evidence_names(Evidence::NOT_READ) {
                 let reason =
                     "its records cannot be looked up individually, and they expire automatically";
                 add(Some(topic), not_searched(Some(reason)));
             }
-            for table in step.names(Evidence::UNREADABLE_TABLES) {
+            for table in step.evidence_names(Evidence::UNREADABLE_TABLES) {
                 add(
                     Some(table),
                     not_searched(Some("our export tool has no access to it")),
                 );
             }
-            for table in step.names(Evidence::PARTLY_EXPORTED_TABLES) {
+            for table in step.evidence_names(Evidence::PARTLY_EXPORTED_TABLES) {
                 let reason = "records that may belong to another person are excluded".to_owned();
                 add(Some(table), OmissionCause::Partial { reason });
             }
-            let lacking = step
+            let missing_identifiers = step
                 .evidence_at(Evidence::NOT_SEARCHED_BY)
                 .and_then(Value::as_object);
-            for (collection, identifiers) in lacking.into_iter().flatten() {
+            for (collection, identifiers) in missing_identifiers.into_iter().flatten() {
                 let identifiers = identifiers.as_array().into_iter().flatten();
                 let identifiers: Vec<&str> = identifiers.filter_map(Value::as_str).collect();
                 let reason = format!(
@@ -172,10 +172,10 @@ impl RequestView {
             for omission in &step.omissions {
                 let accepted = omission.accepted.as_ref();
                 // A finding about erasure can name a table that the export has read.
-                let read = step
+                let exported_rows = step
                     .evidence_at("rows")
                     .and_then(|rows| rows.get(&omission.about));
-                if read.is_none() && accepted.is_none_or(|a| a.reason != "NobodyInIt") {
+                if exported_rows.is_none() && accepted.is_none_or(|a| a.reason != "NobodyInIt") {
                     let reason = accepted.and_then(|a| a.because.as_deref());
                     add(Some(&omission.about), not_searched(reason));
                 }
@@ -186,7 +186,7 @@ impl RequestView {
 
     fn has_exported(&self, target: &str) -> bool {
         let mut steps = self.steps.iter();
-        steps.any(|step| step.target == target && step.outcome == Some(Outcome::Exported))
+        steps.any(|step| step.target == target && step.outcome == Some(FinalOutcome::Exported))
     }
 }
 
@@ -206,7 +206,7 @@ mod tests {
         })
     }
 
-    fn lines(kind: &str, steps: &[Value]) -> Vec<String> {
+    fn omission_lines(kind: &str, steps: &[Value]) -> Vec<String> {
         let view = json!({
             "id": "019b2f0e-6c3a-7d10-8a55-2f7f6a1f3c11", "kind": kind, "regimes": ["eu-gdpr"], "channel": "api", "state": "ready",
             "received_at": "2026-12-01T10:00:00Z", "answer_by": "2026-12-31T22:59:59Z", "steps": steps,
@@ -222,10 +222,10 @@ mod tests {
     fn withheld_fields_and_uncovered_tables_are_listed() {
         let evidence = json!({"withheld": {"customer.ssn": 1}, "rows": {"customer": 1}});
         let mut accounts = step("accounts", "exported", &evidence);
-        let kept = json!({"reason": "KeptKnowingly", "because": "tax law"});
+        let acceptance = json!({"reason": "KeptKnowingly", "because": "tax law"});
         accounts["omissions"] = json!([
-            {"about": "subscriber", "accepted": kept},
-            {"about": "customer", "accepted": kept},
+            {"about": "subscriber", "accepted": acceptance},
+            {"about": "customer", "accepted": acceptance},
             {"about": "product", "accepted": {"reason": "NobodyInIt"}},
             {"about": "visit", "detail": "advice for administrators"},
         ]);
@@ -234,7 +234,7 @@ mod tests {
             step("tokens", "exported", &json!({"withheld": {"*": 3}})),
         ];
         assert_eq!(
-            lines("access", &steps),
+            omission_lines("access", &steps),
             [
                 "customer.ssn (accounts): we hold 1 item, withheld for security or legal reasons",
                 "subscriber (accounts): not searched. Reason: tax law",
@@ -242,14 +242,14 @@ mod tests {
                 "All data in tokens: we hold 3 items, withheld for security or legal reasons",
             ]
         );
-        assert_eq!(lines("deletion", &steps), [""; 0]);
+        assert_eq!(omission_lines("deletion", &steps), [""; 0]);
     }
 
     #[test]
     fn incompletely_searched_tables_are_listed() {
         let evidence = json!({"unreadableTables": ["a"], "partlyExportedTables": ["b"], "notSearchedBy": {"c": ["email"]}});
         assert_eq!(
-            lines("access", &[step("shop", "exported", &evidence)]),
+            omission_lines("access", &[step("shop", "exported", &evidence)]),
             [
                 "a (shop): not searched. Reason: our export tool has no access to it",
                 "b (shop): may be incomplete. Reason: records that may belong to another person are excluded",
@@ -268,7 +268,7 @@ mod tests {
             step("events", "exported", &json!({"notRead": ["clicks"]})),
         ];
         assert_eq!(
-            lines("access", &steps),
+            omission_lines("access", &steps),
             [
                 "All data in crm: not searched. Reason: the system was shut down",
                 "clicks (events): not searched. Reason: its records cannot be looked up individually, and they expire automatically",

@@ -13,26 +13,26 @@ use uuid::Uuid;
 
 use super::Ledger;
 use super::error::LedgerError;
-use super::filing::{not_understood, view};
-use super::pool::Call;
-use super::types::{Archive, Claimed, Kept, Lease, StepId};
-use super::work::{at_once, claimed};
+use super::filing::{decode_error, decode_json};
+use super::pool::Query;
+use super::types::{ExportArchive, ClaimedStep, StoreChunkResult, Lease, StepId};
+use super::work::{update_batch_size, parse_claimed_step};
 use crate::model::Evidence;
 
 /// The maximum number of chunks that one query returns.
-pub const PIECES_AT_ONCE: u32 = 4;
+pub const CHUNKS_PER_READ: u32 = 4;
 
-const CLAIM: Call = Call {
+const CLAIM_EXPORT_QUERY: Query = Query {
     sql: "SELECT * FROM worker.claim_export($1, $2, $3, $4)",
     types: &[Type::TEXT, Type::TEXT, Type::TEXT, Type::FLOAT8],
-    limit: Duration::from_secs(5),
+    timeout: Duration::from_secs(5),
 };
-const KEEP: Call = Call {
+const STORE_CHUNK_QUERY: Query = Query {
     sql: "SELECT worker.keep($1, $2, $3, $4, $5)",
     types: &[Type::UUID, Type::INT4, Type::UUID, Type::INT4, Type::BYTEA],
-    limit: Duration::from_secs(5),
+    timeout: Duration::from_secs(5),
 };
-const DELIVER: Call = Call {
+const COMPLETE_EXPORT_QUERY: Query = Query {
     sql: "SELECT worker.deliver($1, $2, $3, $4, $5, $6)",
     types: &[
         Type::UUID,
@@ -42,42 +42,42 @@ const DELIVER: Call = Call {
         Type::JSONB,
         Type::TEXT,
     ],
-    limit: Duration::from_secs(5),
+    timeout: Duration::from_secs(5),
 };
-const EXPIRE: Call = Call {
+const EXPIRE_EXPORTS_QUERY: Query = Query {
     sql: "SELECT worker.expire($1)",
     types: &[Type::INT4],
-    limit: Duration::from_secs(20),
+    timeout: Duration::from_secs(20),
 };
-const ARCHIVE: Call = Call {
+const ARCHIVE_QUERY: Query = Query {
     sql: "SELECT * FROM gateway.archive($1)",
     types: &[Type::UUID],
-    limit: Duration::from_secs(3),
+    timeout: Duration::from_secs(3),
 };
-const PIECES: Call = Call {
+const READ_CHUNKS_QUERY: Query = Query {
     sql: "SELECT number, sealed FROM gateway.pieces($1, $2, $3, $4)",
     types: &[Type::UUID, Type::INT4, Type::INT4, Type::INT4],
-    limit: Duration::from_secs(5),
+    timeout: Duration::from_secs(5),
 };
 
 /// A `bytea` parameter whose `Debug` output shows only its length. tokio-postgres logs all
 /// parameters at verbose log levels.
-struct Piece<'a>(&'a [u8]);
+struct RedactedBytes<'a>(&'a [u8]);
 
-impl fmt::Debug for Piece<'_> {
+impl fmt::Debug for RedactedBytes<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} bytes", self.0.len())
     }
 }
 
-impl ToSql for Piece<'_> {
+impl ToSql for RedactedBytes<'_> {
     fn to_sql(&self, _: &Type, out: &mut BytesMut) -> Result<IsNull, Box<dyn Error + Sync + Send>> {
         out.extend_from_slice(self.0);
         Ok(IsNull::No)
     }
 
-    fn accepts(of: &Type) -> bool {
-        *of == Type::BYTEA
+    fn accepts(sql_type: &Type) -> bool {
+        *sql_type == Type::BYTEA
     }
 
     to_sql_checked!();
@@ -90,31 +90,31 @@ impl Ledger {
         target: &str,
         region: &str,
         worker: &str,
-        lease: Duration,
-    ) -> Result<Option<Claimed>, LedgerError> {
-        let of: [&(dyn ToSql + Sync); 4] = [&target, &region, &worker, &lease.as_secs_f64()];
-        let rows = self.pool.rows(&CLAIM, &of).await?;
-        rows.first().map(claimed).transpose()
+        lease_duration: Duration,
+    ) -> Result<Option<ClaimedStep>, LedgerError> {
+        let params: [&(dyn ToSql + Sync); 4] = [&target, &region, &worker, &lease_duration.as_secs_f64()];
+        let rows = self.pool.query(&CLAIM_EXPORT_QUERY, &params).await?;
+        rows.first().map(parse_claimed_step).transpose()
     }
 
     /// Stores the next chunk of an export. Storing the last chunk again is harmless, so the call
     /// can be retried after an error. Chunk 0 replaces all chunks from earlier claims.
-    pub async fn keep(
+    pub async fn store_chunk(
         &self,
         step: StepId,
         lease: Lease,
-        number: i32,
-        sealed: &[u8],
-    ) -> Result<Kept, LedgerError> {
-        let sealed = Piece(sealed);
-        let of: [&(dyn ToSql + Sync); 5] = [&step.request, &step.lane, &lease.0, &number, &sealed];
-        let rows = self.pool.rows(&KEEP, &of).await?;
-        let said: &str = rows.first().ok_or_else(not_understood)?.try_get(0)?;
-        match said {
-            "kept" => Ok(Kept::Yes),
-            "lost" => Ok(Kept::Lost),
-            "full" => Ok(Kept::Full),
-            _ => Err(not_understood()),
+        index: i32,
+        ciphertext: &[u8],
+    ) -> Result<StoreChunkResult, LedgerError> {
+        let ciphertext = RedactedBytes(ciphertext);
+        let params: [&(dyn ToSql + Sync); 5] = [&step.request, &step.queue, &lease.0, &index, &ciphertext];
+        let rows = self.pool.query(&STORE_CHUNK_QUERY, &params).await?;
+        let code: &str = rows.first().ok_or_else(decode_error)?.try_get(0)?;
+        match code {
+            "kept" => Ok(StoreChunkResult::Stored),
+            "lost" => Ok(StoreChunkResult::LeaseLost),
+            "full" => Ok(StoreChunkResult::TooLarge),
+            _ => Err(decode_error()),
         }
     }
 
@@ -123,79 +123,79 @@ impl Ledger {
     ///
     /// Returns false if the lease was lost, if chunks are missing, or if the call is a repetition.
     /// After an error the outcome is unknown, and the call can be retried.
-    pub async fn deliver(
+    pub async fn complete_export(
         &self,
         step: StepId,
         lease: Lease,
-        pieces: i32,
+        chunk_count: i32,
         evidence: &Evidence,
-        rules: &str,
+        rules_digest: &str,
     ) -> Result<bool, LedgerError> {
         let evidence = Json(evidence);
-        let of: [&(dyn ToSql + Sync); 6] = [
+        let params: [&(dyn ToSql + Sync); 6] = [
             &step.request,
-            &step.lane,
+            &step.queue,
             &lease.0,
-            &pieces,
+            &chunk_count,
             &evidence,
-            &rules,
+            &rules_digest,
         ];
-        let rows = self.pool.rows(&DELIVER, &of).await?;
-        Ok(rows.first().ok_or_else(not_understood)?.try_get(0)?)
+        let rows = self.pool.query(&COMPLETE_EXPORT_QUERY, &params).await?;
+        Ok(rows.first().ok_or_else(decode_error)?.try_get(0)?)
     }
 
     /// Closes one batch of requests whose export was not downloaded in time, and returns their
     /// number. Call it again until that is 0.
-    pub async fn expire(&self) -> Result<u64, LedgerError> {
-        self.number(&EXPIRE, &[&at_once()]).await
+    pub async fn expire_exports(&self) -> Result<u64, LedgerError> {
+        self.query_count(&EXPIRE_EXPORTS_QUERY, &[&update_batch_size()]).await
     }
 
     /// Returns the metadata that is needed to read an export, or `None` if the request is not
     /// ready.
-    pub async fn archive(&self, id: Uuid) -> Result<Option<Archive>, LedgerError> {
-        self.archive_by(&ARCHIVE, &id).await
+    pub async fn get_archive(&self, id: Uuid) -> Result<Option<ExportArchive>, LedgerError> {
+        self.query_archive(&ARCHIVE_QUERY, &id).await
     }
 
-    pub(super) async fn archive_by(
+    pub(super) async fn query_archive(
         &self,
-        call: &Call,
-        what: &(dyn ToSql + Sync),
-    ) -> Result<Option<Archive>, LedgerError> {
-        let rows = self.pool.rows(call, &[what]).await?;
+        query: &Query,
+        param: &(dyn ToSql + Sync),
+    ) -> Result<Option<ExportArchive>, LedgerError> {
+        let rows = self.pool.query(query, &[param]).await?;
         let Some(row) = rows.first() else {
             return Ok(None);
         };
-        Ok(Some(Archive {
+        Ok(Some(ExportArchive {
             key_epoch: row.try_get("epoch")?,
             wrapped_key: row.try_get("wrapped_key")?,
             ready_at: row.try_get("ready_at")?,
-            parts: view(row.try_get("parts")?)?,
+            parts: decode_json(row.try_get("parts")?)?,
         }))
     }
 
     /// Returns up to [`CHUNKS_PER_READ`] chunks of one part of an export, starting at
     /// `first_index`. The result is empty if there are no more chunks or the export was deleted.
-    pub async fn pieces(
+    pub async fn read_chunks(
         &self,
         id: Uuid,
-        lane: i32,
-        first: i32,
+        queue: i32,
+        first_index: i32,
     ) -> Result<Vec<(i32, Vec<u8>)>, LedgerError> {
-        self.pieces_by(&PIECES, id, lane, first).await
+        self.query_chunks(&READ_CHUNKS_QUERY, id, queue, first_index).await
     }
 
-    pub(super) async fn pieces_by(
+    pub(super) async fn query_chunks(
         &self,
-        call: &Call,
+        query: &Query,
         id: Uuid,
-        lane: i32,
-        first: i32,
+        queue: i32,
+        first_index: i32,
     ) -> Result<Vec<(i32, Vec<u8>)>, LedgerError> {
-        let most = i32::try_from(PIECES_AT_ONCE).unwrap_or(1);
-        let rows = self.pool.rows(call, &[&id, &lane, &first, &most]).await?;
-        let pieces = rows
+        let limit = i32::try_from(CHUNKS_PER_READ).unwrap_or(1);
+        let rows = self.pool.query(query, &[&id, &queue, &first_index, &limit]).await?;
+        let chunks = rows
             .iter()
             .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)));
-        pieces.collect()
+        chunks.collect()
     }
 }

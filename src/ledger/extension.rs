@@ -14,9 +14,9 @@ use crate::types::RequestView;
 /// Returns the extended deadline of a request that has not been extended yet, given that the data
 /// subject was notified at `notified_at`. Fails with the reason if the request's laws do not permit
 /// the extension.
-pub fn extendable_to(
+pub fn extended_deadline(
     view: &RequestView,
-    told: Timestamp,
+    notified_at: Timestamp,
     now: Timestamp,
 ) -> Result<Timestamp, String> {
     let regimes = view.regimes.iter().map(|id| {
@@ -26,14 +26,14 @@ pub fn extendable_to(
         })
     });
     let regimes: Vec<Regime> = regimes.collect::<Result<_, _>>()?;
-    let first = clocks(&regimes, view.kind, view.received_at).map_err(|e| e.to_string())?;
-    let as_filed = Clocks {
+    let computed = clocks(&regimes, view.kind, view.received_at).map_err(|e| e.to_string())?;
+    let as_submitted = Clocks {
         // The deadline that was promised to the data subject applies, even if this release would
         // compute another one.
         answer_by: view.answer_by,
         extended_to: None,
-        ..first
+        ..computed
     };
-    let clocks = extend(&as_filed, told, now).map_err(|e| e.to_string())?;
+    let clocks = extend(&as_submitted, notified_at, now).map_err(|e| e.to_string())?;
     Ok(clocks.deadline())
 }

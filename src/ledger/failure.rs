@@ -7,7 +7,7 @@ use std::fmt;
 
 /// The category of a [`TargetError`]. Also used as a metric label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Reason {
+pub enum FailureReason {
     /// The target does not respond, or is not ready to serve.
     Unreachable,
     /// The target rejected the credentials, or none are configured.
@@ -29,7 +29,7 @@ pub enum Reason {
     Protocol,
 }
 
-impl Reason {
+impl FailureReason {
     /// Returns the reason code that is used in metrics and stored in the ledger.
     #[must_use]
     pub fn as_str(self) -> &'static str {
@@ -49,7 +49,7 @@ impl Reason {
     /// Returns whether the failure affects the whole target rather than one request. Such failures
     /// count toward the circuit breaker.
     #[must_use]
-    pub fn is_of_target(self) -> bool {
+    pub fn is_target_wide(self) -> bool {
         match self {
             Self::Unreachable
             | Self::Credentials
@@ -64,36 +64,36 @@ impl Reason {
 /// A failed operation on a target.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}: {detail}")]
-pub struct Failure {
-    pub reason: Reason,
+pub struct TargetError {
+    pub reason: FailureReason,
     /// The problem, its location and its remedy. Contains no identifiers or data values.
     pub detail: String,
     /// Whether data may have been erased despite the error, because only the response was lost. A
     /// retry may then find nothing, and must not report that there never was any data.
-    pub perhaps_done: bool,
+    pub maybe_applied: bool,
 }
 
-impl fmt::Display for Reason {
+impl fmt::Display for FailureReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
     }
 }
 
-impl Failure {
+impl TargetError {
     #[must_use]
-    pub fn new(reason: Reason, detail: impl Into<String>) -> Self {
+    pub fn new(reason: FailureReason, detail: impl Into<String>) -> Self {
         Self {
             reason,
             detail: detail.into(),
-            perhaps_done: false,
+            maybe_applied: false,
         }
     }
 
     /// Marks the error as one after which the erasure may have been applied.
     #[must_use]
-    pub fn perhaps_done(self) -> Self {
+    pub fn mark_maybe_applied(self) -> Self {
         Self {
-            perhaps_done: true,
+            maybe_applied: true,
             ..self
         }
     }

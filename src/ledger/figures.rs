@@ -18,92 +18,92 @@ use uuid::Uuid;
 
 use super::Ledger;
 use super::error::LedgerError;
-use super::filing::{not_understood, view};
-use super::pool::Call;
+use super::filing::{decode_error, decode_json};
+use super::pool::Query;
 use crate::model::{Channel, Kind};
 
 /// Has a long timeout because it reads every request of the year.
-const FIGURES: Call = Call {
+const METRICS_QUERY: Query = Query {
     sql: "SELECT desk.figures($1, $2, $3)",
     types: &[
         Type::TEXT_ARRAY,
         Type::TIMESTAMPTZ_ARRAY,
         Type::TIMESTAMPTZ_ARRAY,
     ],
-    limit: Duration::from_secs(60),
+    timeout: Duration::from_secs(60),
 };
-const REGISTER: Call = Call {
+const REGISTER_QUERY: Query = Query {
     sql: "SELECT desk.register($1, $2, $3, $4)",
     types: &[Type::TIMESTAMPTZ, Type::TIMESTAMPTZ, Type::UUID, Type::INT4],
-    limit: Duration::from_secs(10),
+    timeout: Duration::from_secs(10),
 };
-const SAMPLE: Call = Call {
+const SAMPLE_QUERY: Query = Query {
     sql: "SELECT desk.sample($1, $2, $3, $4)",
     types: &[Type::TIMESTAMPTZ, Type::TIMESTAMPTZ, Type::INT8, Type::INT4],
-    limit: Duration::from_secs(60),
+    timeout: Duration::from_secs(60),
 };
 
 /// A calendar year. Its start and end depend on the time zone of the law.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Year {
+pub struct ReportingYear {
     /// The range for the totals across all laws.
-    all: Range<Timestamp>,
+    overall: Range<Timestamp>,
     /// The range under each law, by law ID.
-    each: Vec<(&'static str, Range<Timestamp>)>,
+    by_law: Vec<(&'static str, Range<Timestamp>)>,
 }
 
-impl Year {
+impl ReportingYear {
     /// Creates the year `number` for a workflow with these regimes. The totals use the range of the
     /// first regime. Returns `None` if the year is out of range.
     #[must_use]
-    pub fn new(of: i16, regimes: &[Regime]) -> Option<Self> {
-        let first = first(regimes);
-        let each = ALL.iter().map(|law| Some((law.id, year(law, of)?)));
+    pub fn new(number: i16, regimes: &[Regime]) -> Option<Self> {
+        let default_law = first_law(regimes);
+        let by_law = ALL.iter().map(|law| Some((law.id, year(law, number)?)));
         Some(Self {
-            all: year(first, of)?,
-            each: each.collect::<Option<_>>()?,
+            overall: year(default_law, number)?,
+            by_law: by_law.collect::<Option<_>>()?,
         })
     }
 }
 
 /// Returns the current year under the workflow's first regime.
 #[must_use]
-pub fn this_year(regimes: &[Regime], now: Timestamp) -> i16 {
-    year_of(first(regimes), now)
+pub fn current_year(regimes: &[Regime], now: Timestamp) -> i16 {
+    year_of(first_law(regimes), now)
 }
 
-fn first(regimes: &[Regime]) -> &'static Rules {
-    regimes.first().map_or(ALL[0], |first| rules(*first))
+fn first_law(regimes: &[Regime]) -> &'static Rules {
+    regimes.first().map_or(ALL[0], |regime| rules(*regime))
 }
 
 /// The outcome of a request, as yearly reports count it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Answered {
+pub enum Disposition {
     /// The request was complied with in full.
-    Whole,
+    #[serde(rename = "whole")] Complied,
     /// Some data was retained, because a law requires it or the workflow deliberately keeps it.
-    Part,
+    #[serde(rename = "part")] PartlyComplied,
     /// No target had data for the data subject.
-    Nothing,
+    #[serde(rename = "nothing")] NoMatch,
     Refused,
     Withdrawn,
     /// The request closed without a response, because its key was lost or the export was not
     /// downloaded.
     Lapsed,
     /// The request was resubmitted, and the new request counts instead.
-    Again,
+    #[serde(rename = "again")] Resubmitted,
     /// The request is open, or its final response is pending.
     Open,
 }
 
 /// The number of requests that share all attributes by which reports group.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct Tally {
+pub struct RequestTally {
     /// The ID of the law, or empty for the totals across all laws.
     pub law: String,
     pub kind: Kind,
-    pub answer: Answered,
+    #[serde(rename = "answer")] pub disposition: Disposition,
     /// For refused requests, the serialized [`RefusalReason`](crate::actions::RefusalReason).
     #[serde(default)]
     pub reason: Option<String>,
@@ -123,7 +123,7 @@ pub struct Tally {
 #[derive(Deserialize)]
 struct TallyRow {
     #[serde(flatten)]
-    tally: Tally,
+    tally: RequestTally,
     /// Set only for late requests under several laws.
     timing: Option<Timing>,
 }
@@ -138,7 +138,7 @@ struct Timing {
 
 impl TallyRow {
     /// Recomputes `late` by the deadline of the row's own law.
-    fn into_tally(self) -> Tally {
+    fn into_tally(self) -> RequestTally {
         let mut tally = self.tally;
         let law = ALL.iter().find(|law| law.id == tally.law);
         if let (Some(law), Some(timing)) = (law, self.timing) {
@@ -154,7 +154,7 @@ impl TallyRow {
 
 /// A request in the register.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct Registered {
+pub struct RegisterEntry {
     pub id: Uuid,
     pub kind: Kind,
     /// The applicable laws.
@@ -171,7 +171,7 @@ pub struct Registered {
     /// When the final letter was recorded or the export was delivered.
     #[serde(default)]
     pub responded_at: Option<Timestamp>,
-    pub answer: Answered,
+    #[serde(rename = "answer")] pub disposition: Disposition,
     /// See [`RequestTally::reason`].
     #[serde(default)]
     pub reason: Option<String>,
@@ -189,9 +189,9 @@ pub struct Registered {
 
 /// One page of the request register.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct RegisterPart {
+pub struct RegisterPage {
     /// Can be empty even if more pages follow.
-    pub entries: Vec<Registered>,
+    pub entries: Vec<RegisterEntry>,
     /// The cursor for the next page, or `None` on the last page.
     #[serde(default)]
     pub next: Option<Uuid>,
@@ -199,53 +199,53 @@ pub struct RegisterPart {
 
 impl Ledger {
     /// Returns the request counts of a year, including requests that have since been purged.
-    pub async fn figures(&self, year: &Year) -> Result<Vec<Tally>, LedgerError> {
-        let (mut laws, mut begins, mut ends) = (vec![""], vec![year.all.start], vec![year.all.end]);
-        for (law, span) in &year.each {
+    pub async fn compliance_metrics(&self, year: &ReportingYear) -> Result<Vec<RequestTally>, LedgerError> {
+        let (mut laws, mut starts, mut ends) = (vec![""], vec![year.overall.start], vec![year.overall.end]);
+        for (law, span) in &year.by_law {
             laws.push(*law);
-            begins.push(span.start);
+            starts.push(span.start);
             ends.push(span.end);
         }
-        let of: [&(dyn ToSql + Sync); 3] = [&laws, &begins, &ends];
-        let rows: Vec<TallyRow> = self.reported(&FIGURES, &of).await?;
+        let params: [&(dyn ToSql + Sync); 3] = [&laws, &starts, &ends];
+        let rows: Vec<TallyRow> = self.query_decoded(&METRICS_QUERY, &params).await?;
         Ok(rows.into_iter().map(TallyRow::into_tally).collect())
     }
 
     /// Scans up to `limit` requests after the ID `after`, and returns those that were received in
     /// the year. Purged requests are not included. Reading all pages yields each request exactly
     /// once.
-    pub async fn register(
+    pub async fn register_page(
         &self,
-        year: &Year,
+        year: &ReportingYear,
         after: Option<Uuid>,
-        most: u16,
-    ) -> Result<RegisterPart, LedgerError> {
+        limit: u16,
+    ) -> Result<RegisterPage, LedgerError> {
         let after = after.unwrap_or(Uuid::nil());
-        let (begin, end) = (year.all.start, year.all.end);
-        let of: [&(dyn ToSql + Sync); 4] = [&begin, &end, &after, &i32::from(most)];
-        self.reported(&REGISTER, &of).await
+        let (start, end) = (year.overall.start, year.overall.end);
+        let params: [&(dyn ToSql + Sync); 4] = [&start, &end, &after, &i32::from(limit)];
+        self.query_decoded(&REGISTER_QUERY, &params).await
     }
 
     /// Returns a pseudorandom sample of up to `limit` requests of the year. The same seed selects
     /// the same requests.
-    pub async fn sample(
+    pub async fn sample_register(
         &self,
-        year: &Year,
+        year: &ReportingYear,
         seed: u32,
-        most: u16,
-    ) -> Result<Vec<Registered>, LedgerError> {
-        let (begin, end) = (year.all.start, year.all.end);
-        let of: [&(dyn ToSql + Sync); 4] = [&begin, &end, &i64::from(seed), &i32::from(most)];
-        self.reported(&SAMPLE, &of).await
+        limit: u16,
+    ) -> Result<Vec<RegisterEntry>, LedgerError> {
+        let (start, end) = (year.overall.start, year.overall.end);
+        let params: [&(dyn ToSql + Sync); 4] = [&start, &end, &i64::from(seed), &i32::from(limit)];
+        self.query_decoded(&SAMPLE_QUERY, &params).await
     }
 
-    async fn reported<T: serde::de::DeserializeOwned>(
+    async fn query_decoded<T: serde::de::DeserializeOwned>(
         &self,
-        call: &Call,
-        of: &[&(dyn ToSql + Sync)],
+        query: &Query,
+        params: &[&(dyn ToSql + Sync)],
     ) -> Result<T, LedgerError> {
-        let rows = self.pool.rows(call, of).await?;
-        let said: Value = rows.first().ok_or_else(not_understood)?.try_get(0)?;
-        view(said)
+        let rows = self.pool.query(query, params).await?;
+        let response: Value = rows.first().ok_or_else(decode_error)?.try_get(0)?;
+        decode_json(response)
     }
 }

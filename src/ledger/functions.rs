@@ -9,10 +9,10 @@ use std::collections::BTreeSet;
 use tokio_postgres::{Error, Transaction};
 
 /// Functions that table definitions reference. They are created before the migrations run.
-pub(super) const OF_TABLES: &str = include_str!("functions/of_tables.sql");
+pub(super) const TABLE_FUNCTIONS_SQL: &str = include_str!("functions/of_tables.sql");
 
 /// All other functions. They may reference any table, and each other in any order.
-const OTHERS: [&str; 14] = [
+const FUNCTION_FILES: [&str; 14] = [
     include_str!("functions/shared.sql"),
     include_str!("functions/steps.sql"),
     include_str!("functions/endings.sql"),
@@ -31,38 +31,38 @@ const OTHERS: [&str; 14] = [
 
 /// Lists the installed functions on which no other object depends: the name for `DROP FUNCTION`,
 /// and the parameters and result type.
-const THERE: &str = "\
+const LIST_FUNCTIONS_SQL: &str = "\
     SELECT p.oid::regprocedure::text, concat_ws(' ', pg_get_function_arguments(p.oid), pg_get_function_result(p.oid)) \
     FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
     WHERE n.nspname IN ('ledger', 'gateway', 'worker', 'observer', 'desk', 'shared') AND NOT EXISTS ( \
         SELECT FROM pg_depend d WHERE d.refclassid = 'pg_proc'::regclass AND d.refobjid = p.oid AND d.deptype = 'n')";
 
-type Headers = BTreeSet<(String, String)>;
+type Signatures = BTreeSet<(String, String)>;
 
 /// Replaces the installed functions with those of this release, and drops obsolete ones.
-pub(super) async fn replace(transaction: &mut Transaction<'_>) -> Result<(), Error> {
-    let all = OTHERS.concat();
-    let there = headers(transaction).await?;
+pub(super) async fn replace_all(transaction: &mut Transaction<'_>) -> Result<(), Error> {
+    let definitions = FUNCTION_FILES.concat();
+    let installed = list_signatures(transaction).await?;
     // A running call survives the replacement of its function, but may fail if the function is
     // dropped. So drop only the functions that were removed, or whose parameters or result type
     // changed. To find them, recreate all functions in a savepoint, compare the signatures and roll
     // back.
     let trial = transaction.savepoint("trial").await?;
-    trial.batch_execute(&(dropped(&there) + &all)).await?;
-    let wanted = headers(&trial).await?;
+    trial.batch_execute(&(drop_statements(&installed) + &definitions)).await?;
+    let desired = list_signatures(&trial).await?;
     trial.rollback().await?;
-    let outdated = there.difference(&wanted);
-    transaction.batch_execute(&(dropped(outdated) + &all)).await
+    let outdated = installed.difference(&desired);
+    transaction.batch_execute(&(drop_statements(outdated) + &definitions)).await
 }
 
-async fn headers(transaction: &Transaction<'_>) -> Result<Headers, Error> {
-    let rows = transaction.query(THERE, &[]).await?;
+async fn list_signatures(transaction: &Transaction<'_>) -> Result<Signatures, Error> {
+    let rows = transaction.query(LIST_FUNCTIONS_SQL, &[]).await?;
     rows.iter()
         .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)))
         .collect()
 }
 
-fn dropped<'a>(functions: impl IntoIterator<Item = &'a (String, String)>) -> String {
+fn drop_statements<'a>(functions: impl IntoIterator<Item = &'a (String, String)>) -> String {
     let functions = functions.into_iter();
     functions
         .map(|(name, _)| format!("DROP FUNCTION {name};\n"))
@@ -74,18 +74,18 @@ mod tests {
     use sha2::{Digest as _, Sha256};
 
     use super::*;
-    use crate::migrate::KNOWN;
+    use crate::migrate::SCHEMA_VERSION;
 
     /// The current schema version and the digest of its functions.
-    const PRESENT: (i32, &str) = (26, "9fc1e9c2d0ca7e5d");
+    const VERSION_AND_DIGEST: (i32, &str) = (26, "9fc1e9c2d0ca7e5d");
 
     fn lines() -> impl Iterator<Item = &'static str> {
-        let files = std::iter::once(OF_TABLES).chain(OTHERS);
+        let files = std::iter::once(TABLE_FUNCTIONS_SQL).chain(FUNCTION_FILES);
         files.flat_map(str::lines)
     }
 
     #[test]
-    fn each_function_stands_once() {
+    fn each_function_is_defined_once() {
         let mut names = BTreeSet::new();
         for line in lines().filter(|line| line.starts_with("CREATE")) {
             let rest = line
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn ledgers_get_changed_functions_with_a_new_version() {
+    fn changed_functions_require_new_schema_version() {
         let mut digest = Sha256::new();
         for line in lines().filter(|line| !line.starts_with("--")) {
             digest.update(line);
@@ -106,8 +106,8 @@ mod tests {
         let digest = digest.finalize();
         let digest: String = digest.iter().take(8).map(|b| format!("{b:02x}")).collect();
         assert_eq!(
-            (KNOWN, &*digest),
-            PRESENT,
+            (SCHEMA_VERSION, &*digest),
+            VERSION_AND_DIGEST,
             "a function changed, and ledgers install functions only with a new schema version: add one to MIGRATIONS, with an empty \
              `sql` if no table changes, and copy the left value into VERSION_AND_DIGEST"
         );

@@ -72,21 +72,21 @@ mod pool;
 mod taking_in;
 mod work;
 
-pub(crate) use filing::word;
+pub(crate) use filing::variant_name;
 
 use std::path::Path;
 use std::sync::Arc;
 
-pub use acts::Act;
+pub use acts::RequestAction;
 pub use error::LedgerError;
-pub use exports::PIECES_AT_ONCE;
-pub use filing::MOST_LISTED;
-pub use migrate::{Migrated, migrate};
-pub use patience::patiently;
-pub use taking_in::MOST_FILINGS;
+pub use exports::CHUNKS_PER_READ;
+pub use filing::MAX_PAGE_SIZE;
+pub use migrate::{MigrationOutcome, migrate};
+pub use patience::retry_while_unavailable;
+pub use taking_in::MAX_SUBMISSIONS_PER_BATCH;
 pub use types::*;
-pub use wake::{Listener, Waker};
-pub use work::CHANGED_AT_ONCE;
+pub use wake::{WorkListener, WorkNotifier};
+pub use work::UPDATE_BATCH_SIZE;
 
 use domicile_shared::postgres::Database;
 
@@ -95,7 +95,7 @@ use domicile_shared::postgres::Database;
 #[derive(Clone)]
 pub struct Ledger {
     pool: pool::Pool,
-    route: Arc<connect::Route>,
+    connector: Arc<connect::PrimaryConnector>,
 }
 
 impl Ledger {
@@ -106,32 +106,32 @@ impl Ledger {
     pub fn new(
         database: &Database,
         user: &str,
-        tls: &Path,
-        connections: usize,
+        tls_dir: &Path,
+        max_connections: usize,
         application_name: &str,
     ) -> anyhow::Result<Self> {
-        let route = Arc::new(connect::Route::new(database, user, tls, application_name)?);
+        let connector = Arc::new(connect::PrimaryConnector::new(database, user, tls_dir, application_name)?);
         Ok(Self {
-            pool: pool::Pool::new(route.clone(), connections)?,
-            route,
+            pool: pool::Pool::new(connector.clone(), max_connections)?,
+            connector,
         })
     }
 
     /// Returns the number of queries that are waiting for a connection, as a measure of load.
     #[must_use]
-    pub fn waiting(&self) -> usize {
-        self.pool.waiting()
+    pub fn queued_queries(&self) -> usize {
+        self.pool.queued_queries()
     }
 
     /// Starts a notifier that wakes workers over a dedicated connection.
     #[must_use]
-    pub fn waker(&self) -> Waker {
-        Waker::new(self.route.clone())
+    pub fn work_notifier(&self) -> WorkNotifier {
+        WorkNotifier::new(self.connector.clone())
     }
 
     /// Starts listening for work notifications on a dedicated connection.
     #[must_use]
-    pub fn listener(&self) -> Listener {
-        Listener::new(self.route.clone())
+    pub fn work_listener(&self) -> WorkListener {
+        WorkListener::new(self.connector.clone())
     }
 }

@@ -13,7 +13,7 @@ use anyhow::{Context as _, bail};
 use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::{Client, GenericClient, Transaction};
 
-use super::error::{LedgerError, SLOW};
+use super::error::{LedgerError, RESPONSE_TIMED_OUT};
 use super::functions;
 use domicile_api::names::rights::{Role, owner, role};
 
@@ -189,16 +189,16 @@ const MIGRATIONS: &[Migration] = &[
 ];
 
 /// The schema version of this release, which is also the oldest that it can use.
-pub const KNOWN: i32 = 26;
+pub const SCHEMA_VERSION: i32 = 26;
 
 /// The advisory lock that serializes migrations. The value is arbitrary, but must be the same in
 /// all releases.
-const LOCK: i64 = 0x0064_6f6d_6963_696c;
+const MIGRATION_LOCK_ID: i64 = 0x0064_6f6d_6963_696c;
 
 /// Creates the version table and revokes PostgreSQL's default `EXECUTE` grant to `PUBLIC`, before
 /// any function is created. Function bodies are not checked, so that functions can reference each
 /// other in any order.
-const FOUNDATION: &str = "\
+const BOOTSTRAP_SQL: &str = "\
     ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC; SET LOCAL check_function_bodies = off; \
     CREATE SCHEMA IF NOT EXISTS ledger; \
     CREATE TABLE IF NOT EXISTS ledger.schema_version ( \
@@ -207,11 +207,11 @@ const FOUNDATION: &str = "\
 
 /// The result of [`migrate`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Migrated {
+pub enum MigrationOutcome {
     /// The schema already had this release's version.
-    Current,
+    UpToDate,
     /// The schema was migrated from this version. 0 means that it was created.
-    From(i32),
+    UpgradedFrom(i32),
     /// The schema has this newer version, and is compatible with this release.
     Newer(i32),
 }
@@ -221,35 +221,35 @@ pub enum Migrated {
 /// `client` must be a superuser connection to the database that [`roles`](super::roles) created.
 /// All objects will belong to the ledger's owner role. Fails if a statement fails, or if the schema
 /// is too new for this release.
-pub async fn migrate(client: &mut Client, workflow: &str) -> anyhow::Result<Migrated> {
+pub async fn migrate(client: &mut Client, workflow: &str) -> anyhow::Result<MigrationOutcome> {
     // Check without the lock first, so that the common case is cheap.
-    if let Some(done) = settled(version(client).await?, KNOWN)? {
-        return Ok(done);
+    if let Some(outcome) = outcome_without_migration(read_version(client).await?, SCHEMA_VERSION)? {
+        return Ok(outcome);
     }
-    let mut transaction = client.transaction().await.map_err(|e| words(&e))?;
+    let mut transaction = client.transaction().await.map_err(|e| redact_error(&e))?;
     let owner = escape_identifier(&owner(workflow));
     // The short deadlock timeout makes the migration, which is retried, lose any deadlock with a
     // gateway.
-    let begin = format!(
+    let setup_sql = format!(
         "SET LOCAL lock_timeout = '5s'; SET LOCAL statement_timeout = '60s'; SET LOCAL deadlock_timeout = '100ms'; \
-         SELECT pg_advisory_xact_lock({LOCK}); SET LOCAL ROLE {owner}; SET LOCAL search_path = pg_catalog"
+         SELECT pg_advisory_xact_lock({MIGRATION_LOCK_ID}); SET LOCAL ROLE {owner}; SET LOCAL search_path = pg_catalog"
     );
-    run(&transaction, &begin)
+    execute(&transaction, &setup_sql)
         .await
         .context("failed to start the schema migration")?;
     // Another process may have migrated the schema before the lock was acquired.
-    let found = version(&transaction).await?;
-    if let Some(done) = settled(found, KNOWN)? {
-        return Ok(done);
+    let installed = read_version(&transaction).await?;
+    if let Some(outcome) = outcome_without_migration(installed, SCHEMA_VERSION)? {
+        return Ok(outcome);
     }
-    let from = found.map_or(0, |(version, _)| version);
-    run(&transaction, FOUNDATION)
+    let from_version = installed.map_or(0, |(version, _)| version);
+    execute(&transaction, BOOTSTRAP_SQL)
         .await
         .context("failed to create the schema version table")?;
-    run(&transaction, functions::OF_TABLES)
+    execute(&transaction, functions::TABLE_FUNCTIONS_SQL)
         .await
         .context("failed to create the SQL functions that the ledger's table definitions use")?;
-    for migration in MIGRATIONS.iter().filter(|m| m.version > from) {
+    for migration in MIGRATIONS.iter().filter(|m| m.version > from_version) {
         apply(&transaction, migration).await.with_context(|| {
             format!(
                 "failed to apply migration {} ({})",
@@ -257,48 +257,48 @@ pub async fn migrate(client: &mut Client, workflow: &str) -> anyhow::Result<Migr
             )
         })?;
     }
-    functions::replace(&mut transaction)
+    functions::replace_all(&mut transaction)
         .await
-        .map_err(|e| words(&e))
+        .map_err(|e| redact_error(&e))
         .context("failed to update the ledger's functions")?;
-    run(&transaction, &grants(workflow))
+    execute(&transaction, &grants_sql(workflow))
         .await
         .context("failed to grant privileges to the ledger's roles")?;
-    transaction.commit().await.map_err(|e| words(&e))?;
-    Ok(Migrated::From(from))
+    transaction.commit().await.map_err(|e| redact_error(&e))?;
+    Ok(MigrationOutcome::UpgradedFrom(from_version))
 }
 
 async fn apply(transaction: &Transaction<'_>, migration: &Migration) -> anyhow::Result<()> {
-    run(transaction, migration.sql).await?;
+    execute(transaction, migration.sql).await?;
     transaction
         .execute(
             "INSERT INTO ledger.schema_version (version, name, compatible_since) VALUES ($1, $2, $3)",
             &[&migration.version, &migration.name, &migration.compatible_since],
         )
         .await
-        .map_err(|e| words(&e))?;
+        .map_err(|e| redact_error(&e))?;
     Ok(())
 }
 
-async fn run(transaction: &Transaction<'_>, sql: &str) -> anyhow::Result<()> {
-    transaction.batch_execute(sql).await.map_err(|e| words(&e))
+async fn execute(transaction: &Transaction<'_>, sql: &str) -> anyhow::Result<()> {
+    transaction.batch_execute(sql).await.map_err(|e| redact_error(&e))
 }
 
 /// Returns idempotent SQL that grants each role the functions of its own schema and of `shared`.
 /// The gateway also gets the observer's functions, because it serves request counts.
 #[must_use]
-pub fn grants(workflow: &str) -> String {
+pub fn grants_sql(workflow: &str) -> String {
     let mut sql = "REVOKE ALL ON SCHEMA ledger FROM PUBLIC;".to_owned();
-    for (schemas, who) in [
+    for (schemas, grantee) in [
         (&["gateway", "observer", "shared"][..], Role::Gateway),
         (&["worker", "shared"], Role::Worker),
         (&["observer", "shared"], Role::Observer),
         (&["desk", "shared"], Role::Desk),
     ] {
-        let who = escape_identifier(&role(workflow, who));
+        let grantee = escape_identifier(&role(workflow, grantee));
         for schema in schemas {
             sql.push_str(&format!(
-                "GRANT USAGE ON SCHEMA {schema} TO {who}; GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA {schema} TO {who};"
+                "GRANT USAGE ON SCHEMA {schema} TO {grantee}; GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA {schema} TO {grantee};"
             ));
         }
     }
@@ -306,16 +306,16 @@ pub fn grants(workflow: &str) -> String {
 }
 
 /// Returns the schema's `version` and `compatible_since`, or `None` if the schema does not exist.
-async fn version(client: &impl GenericClient) -> anyhow::Result<Option<(i32, i32)>> {
-    let made: bool = client
+async fn read_version(client: &impl GenericClient) -> anyhow::Result<Option<(i32, i32)>> {
+    let exists: bool = client
         .query_one(
             "SELECT pg_catalog.to_regclass('ledger.schema_version') IS NOT NULL",
             &[],
         )
         .await
         .and_then(|row| row.try_get(0))
-        .map_err(|e| words(&e))?;
-    if !made {
+        .map_err(|e| redact_error(&e))?;
+    if !exists {
         return Ok(None);
     }
     let row = client
@@ -324,11 +324,11 @@ async fn version(client: &impl GenericClient) -> anyhow::Result<Option<(i32, i32
             &[],
         )
         .await
-        .map_err(|e| words(&e))?;
+        .map_err(|e| redact_error(&e))?;
     Ok(match row {
         Some(row) => Some((
-            row.try_get(0).map_err(|e| words(&e))?,
-            row.try_get(1).map_err(|e| words(&e))?,
+            row.try_get(0).map_err(|e| redact_error(&e))?,
+            row.try_get(1).map_err(|e| redact_error(&e))?,
         )),
         None => None,
     })
@@ -336,38 +336,38 @@ async fn version(client: &impl GenericClient) -> anyhow::Result<Option<(i32, i32
 
 /// Returns the outcome if a release with version `supported` has nothing to migrate, or `None` if
 /// it must migrate. Fails if the schema is too new.
-fn settled(found: Option<(i32, i32)>, known: i32) -> anyhow::Result<Option<Migrated>> {
-    match found {
-        Some((version, _)) if version == known => Ok(Some(Migrated::Current)),
-        Some((version, since)) if version > known => {
-            if since > known {
+fn outcome_without_migration(installed: Option<(i32, i32)>, supported: i32) -> anyhow::Result<Option<MigrationOutcome>> {
+    match installed {
+        Some((version, _)) if version == supported => Ok(Some(MigrationOutcome::UpToDate)),
+        Some((version, compatible_since)) if version > supported => {
+            if compatible_since > supported {
                 bail!(
                     "this release of Domicile is too old for ledger schema version {version}. Upgrade Domicile to a release that \
-                     supports schema version {since} or later; this release supports only version {known}"
+                     supports schema version {compatible_since} or later; this release supports only version {supported}"
                 );
             }
-            Ok(Some(Migrated::Newer(version)))
+            Ok(Some(MigrationOutcome::Newer(version)))
         }
         _ => Ok(None),
     }
 }
 
 /// Checks that this release can use the schema. Runs on every new pooled connection.
-pub(super) async fn check(client: &Client) -> Result<(), LedgerError> {
+pub(super) async fn check_compatibility(client: &Client) -> Result<(), LedgerError> {
     let query = client.query_one(
         "SELECT version, compatible_since FROM shared.version()",
         &[],
     );
     let row = tokio::time::timeout(std::time::Duration::from_secs(3), query)
         .await
-        .map_err(|_| LedgerError::Unavailable(SLOW))??;
-    let (version, since): (Option<i32>, Option<i32>) = (row.try_get(0)?, row.try_get(1)?);
-    match (version, since) {
-        (Some(version), _) if version < KNOWN => Err(LedgerError::Unavailable(
+        .map_err(|_| LedgerError::Unavailable(RESPONSE_TIMED_OUT))??;
+    let (version, compatible_since): (Option<i32>, Option<i32>) = (row.try_get(0)?, row.try_get(1)?);
+    match (version, compatible_since) {
+        (Some(version), _) if version < SCHEMA_VERSION => Err(LedgerError::Unavailable(
             "its schema is older than this release of Domicile requires; the schema is migrated when the primary's instance manager is \
              upgraded",
         )),
-        (Some(_), Some(since)) if since > KNOWN => Err(LedgerError::Unavailable(
+        (Some(_), Some(compatible_since)) if compatible_since > SCHEMA_VERSION => Err(LedgerError::Unavailable(
             "its schema is newer than this release supports; upgrade Domicile",
         )),
         (Some(_), Some(_)) => Ok(()),
@@ -378,7 +378,7 @@ pub(super) async fn check(client: &Client) -> Result<(), LedgerError> {
 }
 
 /// Converts an error and drops PostgreSQL's message, which can quote data.
-pub(super) fn words(error: &tokio_postgres::Error) -> anyhow::Error {
+pub(super) fn redact_error(error: &tokio_postgres::Error) -> anyhow::Error {
     anyhow::Error::msg(domicile_shared::postgres::refusal(error))
 }
 
@@ -387,30 +387,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn migrations_are_numbered_without_a_gap() {
+    fn migration_versions_are_consecutive() {
         for (i, migration) in MIGRATIONS.iter().enumerate() {
             assert_eq!(migration.version, i32::try_from(i).unwrap() + 1);
             assert!(migration.compatible_since <= migration.version);
         }
-        assert_eq!(MIGRATIONS.last().map(|m| m.version), Some(KNOWN));
+        assert_eq!(MIGRATIONS.last().map(|m| m.version), Some(SCHEMA_VERSION));
     }
 
     #[test]
-    fn migrations_leave_functions_alone() {
+    fn migrations_do_not_define_functions() {
         for migration in MIGRATIONS {
-            for word in ["CREATE FUNCTION", "REPLACE FUNCTION", "DROP FUNCTION"] {
-                assert!(!migration.sql.contains(word), "{}: {word}", migration.name);
+            for statement in ["CREATE FUNCTION", "REPLACE FUNCTION", "DROP FUNCTION"] {
+                assert!(!migration.sql.contains(statement), "{}: {statement}", migration.name);
             }
         }
     }
 
     #[test]
-    fn a_program_that_is_too_old_is_told_so() {
-        assert_eq!(settled(None, 4).unwrap(), None);
-        assert_eq!(settled(Some((3, 3)), 4).unwrap(), None);
-        assert_eq!(settled(Some((4, 4)), 4).unwrap(), Some(Migrated::Current));
-        assert_eq!(settled(Some((6, 4)), 4).unwrap(), Some(Migrated::Newer(6)));
-        let e = settled(Some((6, 5)), 4).unwrap_err().to_string();
+    fn rejects_incompatible_newer_schema() {
+        assert_eq!(outcome_without_migration(None, 4).unwrap(), None);
+        assert_eq!(outcome_without_migration(Some((3, 3)), 4).unwrap(), None);
+        assert_eq!(outcome_without_migration(Some((4, 4)), 4).unwrap(), Some(MigrationOutcome::UpToDate));
+        assert_eq!(outcome_without_migration(Some((6, 4)), 4).unwrap(), Some(MigrationOutcome::Newer(6)));
+        let e = outcome_without_migration(Some((6, 5)), 4).unwrap_err().to_string();
         assert!(
             e.contains("schema version 5 or later") && e.contains("supports only version 4"),
             "{e}"

@@ -19,17 +19,17 @@ pub use domicile_rules::deadlines::Kind;
 /// addresses.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Identifiers(BTreeMap<String, Values>);
+pub struct Identifiers(BTreeMap<String, IdentifierValues>);
 
 /// A single value is serialized as a string, as in earlier releases, and several values as a list.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(untagged)]
-enum Values {
+enum IdentifierValues {
     One(String),
     Many(Vec<String>),
 }
 
-impl Values {
+impl IdentifierValues {
     fn as_slice(&self) -> &[String] {
         match self {
             Self::One(value) => std::slice::from_ref(value),
@@ -43,14 +43,14 @@ impl Identifiers {
     pub fn add(&mut self, name: impl Into<String>, value: impl Into<String>) {
         let value = value.into();
         match self.0.entry(name.into()) {
-            Entry::Vacant(place) => {
-                place.insert(Values::One(value));
+            Entry::Vacant(entry) => {
+                entry.insert(IdentifierValues::One(value));
             }
-            Entry::Occupied(mut place) => {
-                let mut values = place.get().as_slice().to_vec();
+            Entry::Occupied(mut entry) => {
+                let mut values = entry.get().as_slice().to_vec();
                 if !values.contains(&value) {
                     values.push(value);
-                    place.insert(Values::Many(values));
+                    entry.insert(IdentifierValues::Many(values));
                 }
             }
         }
@@ -59,7 +59,7 @@ impl Identifiers {
     /// Returns the values of an identifier, or an empty slice if the request lacks it.
     #[must_use]
     pub fn values(&self, name: &str) -> &[String] {
-        self.0.get(name).map_or(&[], Values::as_slice)
+        self.0.get(name).map_or(&[], IdentifierValues::as_slice)
     }
 
     /// Returns the values that are needed to send a response: the email addresses, or all values if
@@ -89,8 +89,8 @@ impl Identifiers {
 
     /// Iterates over all name-value pairs, ordered by name.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
-        let all = self.0.iter();
-        all.flat_map(|(name, values)| {
+        let entries = self.0.iter();
+        entries.flat_map(|(name, values)| {
             let values = values.as_slice().iter();
             values.map(|value| (name.as_str(), value.as_str()))
         })
@@ -98,9 +98,9 @@ impl Identifiers {
 }
 
 impl<N: Into<String>, V: Into<String>> FromIterator<(N, V)> for Identifiers {
-    fn from_iter<I: IntoIterator<Item = (N, V)>>(all: I) -> Self {
+    fn from_iter<I: IntoIterator<Item = (N, V)>>(pairs: I) -> Self {
         let mut identifiers = Self::default();
-        for (name, value) in all {
+        for (name, value) in pairs {
             identifiers.add(name, value);
         }
         identifiers
@@ -131,7 +131,7 @@ pub enum Channel {
 /// The lifecycle state of a request. Deadlines run in every state that is not terminal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum State {
+pub enum RequestState {
     /// Waiting for a user to verify the data subject's identity.
     AwaitingApproval,
     /// Workers are executing the steps.
@@ -156,10 +156,10 @@ pub enum State {
     Expired,
 }
 
-impl State {
+impl RequestState {
     /// Returns whether the state is final.
     #[must_use]
-    pub fn has_ended(self) -> bool {
+    pub fn is_terminal(self) -> bool {
         match self {
             Self::AwaitingApproval | Self::Open | Self::InReview | Self::Ready => false,
             Self::Closed
@@ -173,7 +173,7 @@ impl State {
 
 /// A submitted request, before encryption.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Filing {
+pub struct Submission {
     /// A UUIDv7, assigned by the gateway.
     pub id: Uuid,
     pub kind: Kind,
@@ -190,16 +190,16 @@ pub struct Filing {
     pub idempotency_key: Option<String>,
     /// Whether the request goes to review if no target has a match. Otherwise it closes as
     /// [`RequestState::NobodyFound`].
-    pub reviewed: bool,
+    pub review_if_no_match: bool,
     /// The data subject's message to the user who executes the request.
-    pub message: Option<Message>,
+    pub message: Option<SubjectMessage>,
 }
 
 /// Free text from the data subject. May contain any personal data, so `Debug` redacts it.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Message(pub String);
+pub struct SubjectMessage(pub String);
 
-impl fmt::Debug for Message {
+impl fmt::Debug for SubjectMessage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Message(..)")
     }
@@ -208,7 +208,7 @@ impl fmt::Debug for Message {
 /// The outcome that the ledger records for a finished step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "kebab-case")]
-pub enum Outcome {
+pub enum FinalOutcome {
     /// A read on a separate connection confirmed that the data is gone.
     Absent,
     /// The data is logically deleted, but residue remains for a bounded time.
@@ -264,7 +264,7 @@ impl Evidence {
 /// A problem with a target's rules, found by inspecting the target.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Finding {
-    pub weight: Weight,
+    #[serde(rename = "weight")] pub severity: Severity,
     /// The name of the object that the rules omit. Users accept the omission by this name, which
     /// stays the same when `detail` is reworded. Earlier releases did not set it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -296,9 +296,9 @@ pub struct Finding {
 impl Finding {
     /// Creates a finding that does not refer to a named object.
     #[must_use]
-    pub fn new(weight: Weight, detail: impl Into<String>) -> Self {
+    pub fn new(severity: Severity, detail: impl Into<String>) -> Self {
         Self {
-            weight,
+            severity,
             about: None,
             detail: detail.into(),
             legacy_detail: None,
@@ -319,41 +319,41 @@ impl Finding {
     #[must_use]
     pub fn name(&self) -> &str {
         match &self.about {
-            Some(object) => beginning(object),
-            None => beginning(&self.detail),
+            Some(object) => truncate_name(object),
+            None => truncate_name(&self.detail),
         }
     }
 
     /// Sets the [text](Self#structfield.legacy_detail) with which earlier releases reported this
     /// finding.
     #[must_use]
-    pub fn legacy_detail(mut self, text: impl AsRef<str>) -> Self {
-        self.legacy_detail = Some(beginning(text.as_ref()).to_owned());
+    pub fn with_legacy_detail(mut self, text: impl AsRef<str>) -> Self {
+        self.legacy_detail = Some(truncate_name(text.as_ref()).to_owned());
         self
     }
 
     /// Returns whether an entry of `spec.acceptedOmissions` refers to this finding: by its name,
     /// its text or its text in earlier releases.
     #[must_use]
-    pub fn is_called(&self, omission: &str) -> bool {
+    pub fn matches_acceptance(&self, omission: &str) -> bool {
         omission == self.name()
-            || omission == beginning(&self.detail)
+            || omission == truncate_name(&self.detail)
             || self.legacy_detail.as_deref() == Some(omission)
     }
 
     /// Sets the object that the finding refers to.
     #[must_use]
-    pub fn about(mut self, object: impl Into<String>) -> Self {
+    pub fn with_object(mut self, object: impl Into<String>) -> Self {
         self.about = Some(object.into());
         self
     }
 }
 
 /// The length to which omission names are truncated. Must match `ledger.name_of`.
-const LONGEST_NAME: usize = 500;
+const MAX_OMISSION_NAME_CHARS: usize = 500;
 
-fn beginning(text: &str) -> &str {
-    let end = text.char_indices().nth(LONGEST_NAME);
+fn truncate_name(text: &str) -> &str {
+    let end = text.char_indices().nth(MAX_OMISSION_NAME_CHARS);
     end.map_or(text, |(end, _)| text.split_at(end).0)
 }
 
@@ -390,11 +390,11 @@ impl Acceptance {
 /// The severity of a finding, from most to least severe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Weight {
+pub enum Severity {
     /// Some or all requests cannot complete at the target.
-    Fails,
+    #[serde(rename = "fails")] Blocking,
     /// The target may hold personal data that no rule covers.
-    LeavesOut,
+    #[serde(rename = "leaves-out")] Omission,
     /// The rules work, but could be improved, for example with an index.
     Advice,
 }
@@ -404,33 +404,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_contact_is_every_email_address_or_else_all_identifiers() {
+    fn contact_is_email_addresses_or_all_identifiers() {
         let addresses = [("login", "ada@example.org"), ("login", "ada@work.example")];
         let others = [
             ("customerId", "4711"),
             ("handle", "@ada.l"),
             ("upn", "ada@corp"),
         ];
-        let all: Identifiers = addresses.into_iter().chain(others).collect();
-        assert_eq!(all.contact(), Identifiers::from_iter(addresses));
+        let identifiers: Identifiers = addresses.into_iter().chain(others).collect();
+        assert_eq!(identifiers.contact(), Identifiers::from_iter(addresses));
         let without_address = Identifiers::from_iter(others);
         assert_eq!(without_address.contact(), without_address);
     }
 
     #[test]
-    fn one_value_is_a_text_and_several_are_a_list() {
-        let mut one: Identifiers = serde_json::from_str(r#"{"a":"1"}"#).unwrap();
-        assert_eq!(one.values("a"), ["1"]);
-        assert_eq!(serde_json::to_string(&one).unwrap(), r#"{"a":"1"}"#);
-        one.add("a", "1");
-        one.add("a", "2");
-        one.add("b", "3");
-        let text = serde_json::to_string(&one).unwrap();
+    fn serializes_one_value_as_string_and_several_as_list() {
+        let mut identifiers: Identifiers = serde_json::from_str(r#"{"a":"1"}"#).unwrap();
+        assert_eq!(identifiers.values("a"), ["1"]);
+        assert_eq!(serde_json::to_string(&identifiers).unwrap(), r#"{"a":"1"}"#);
+        identifiers.add("a", "1");
+        identifiers.add("a", "2");
+        identifiers.add("b", "3");
+        let text = serde_json::to_string(&identifiers).unwrap();
         assert_eq!(text, r#"{"a":["1","2"],"b":"3"}"#);
-        assert_eq!(serde_json::from_str::<Identifiers>(&text).unwrap(), one);
-        let all: Vec<_> = one.iter().collect();
-        assert_eq!(all, [("a", "1"), ("a", "2"), ("b", "3")]);
-        assert_eq!(one.values("c"), [] as [&str; 0]);
-        assert!(!format!("{one:?}").contains('2'));
+        assert_eq!(serde_json::from_str::<Identifiers>(&text).unwrap(), identifiers);
+        let pairs: Vec<_> = identifiers.iter().collect();
+        assert_eq!(pairs, [("a", "1"), ("a", "2"), ("b", "3")]);
+        assert_eq!(identifiers.values("c"), [] as [&str; 0]);
+        assert!(!format!("{identifiers:?}").contains('2'));
     }
 }

@@ -15,81 +15,81 @@ use tokio::time::Instant;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Row, Statement};
 
-use super::connect::{Link, Route};
-use super::error::{LedgerError, SLOW, UNCONFIRMED};
+use super::connect::{LedgerConnection, PrimaryConnector};
+use super::error::{LedgerError, RESPONSE_TIMED_OUT, COMMIT_UNCONFIRMED};
 
 /// How long a query may wait for a connection. Covers a failover with some margin.
-const CONNECTION: Duration = Duration::from_secs(4);
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The delay between attempts to find a primary.
-const PAUSE: Duration = Duration::from_millis(50);
+const RECONNECT_DELAY: Duration = Duration::from_millis(50);
 
 /// A SQL statement with its parameter types and timeout.
 #[derive(Debug)]
-pub(super) struct Call {
+pub(super) struct Query {
     pub(super) sql: &'static str,
     pub(super) types: &'static [Type],
-    pub(super) limit: Duration,
+    pub(super) timeout: Duration,
 }
 
 /// Creates and recycles the pool's connections.
 #[derive(Debug)]
-pub(super) struct Maker {
-    route: Arc<Route>,
+pub(super) struct ConnectionManager {
+    connector: Arc<PrimaryConnector>,
     /// Incremented when a connection fails. Connections of older generations are discarded, because
     /// they may lead to the same dead host.
     generation: AtomicU64,
     /// Limits the number of backends, including those of abandoned connections that are still
     /// waiting for a response.
-    backends: Arc<Semaphore>,
+    backend_permits: Arc<Semaphore>,
 }
 
-impl Maker {
+impl ConnectionManager {
     /// Invalidates all connections of this generation, and forces a new search for the primary.
-    fn leave(&self, generation: u64) {
-        let left = self.generation.compare_exchange(
+    fn retire_generation(&self, generation: u64) {
+        let exchanged = self.generation.compare_exchange(
             generation,
             generation + 1,
             Ordering::AcqRel,
             Ordering::Acquire,
         );
-        if left.is_ok() {
-            self.route.leave();
+        if exchanged.is_ok() {
+            self.connector.forget_primary();
         }
     }
 }
 
-pub(super) struct Pooled {
-    link: Link,
+pub(super) struct PooledConnection {
+    connection: LedgerConnection,
     prepared: Mutex<HashMap<&'static str, Statement>>,
     /// Set while the outcome of the last statement is unknown. A poisoned connection is not reused.
-    spoilt: bool,
+    poisoned: bool,
 }
 
-impl managed::Manager for Maker {
-    type Type = Pooled;
+impl managed::Manager for ConnectionManager {
+    type Type = PooledConnection;
     type Error = LedgerError;
 
-    async fn create(&self) -> Result<Pooled, LedgerError> {
-        let permit = self.backends.clone().try_acquire_owned().map_err(|_| {
+    async fn create(&self) -> Result<PooledConnection, LedgerError> {
+        let permit = self.backend_permits.clone().try_acquire_owned().map_err(|_| {
             LedgerError::Unavailable(
                 "the connection limit is reached because earlier SQL statements have not returned",
             )
         })?;
         let generation = self.generation.load(Ordering::Acquire);
-        let link = self.route.connect(generation, Some(permit)).await?;
-        super::migrate::check(&link.client).await?;
-        Ok(Pooled {
-            link,
+        let connection = self.connector.connect(generation, Some(permit)).await?;
+        super::migrate::check_compatibility(&connection.client).await?;
+        Ok(PooledConnection {
+            connection,
             prepared: Mutex::default(),
-            spoilt: false,
+            poisoned: false,
         })
     }
 
-    async fn recycle(&self, pooled: &mut Pooled, _: &Metrics) -> RecycleResult<LedgerError> {
-        if pooled.link.client.is_closed() {
-            self.leave(pooled.link.generation);
+    async fn recycle(&self, pooled: &mut PooledConnection, _: &Metrics) -> RecycleResult<LedgerError> {
+        if pooled.connection.client.is_closed() {
+            self.retire_generation(pooled.connection.generation);
         }
-        if pooled.spoilt || pooled.link.generation != self.generation.load(Ordering::Acquire) {
+        if pooled.poisoned || pooled.connection.generation != self.generation.load(Ordering::Acquire) {
             return Err(RecycleError::message("the connection is stale"));
         }
         Ok(())
@@ -97,70 +97,70 @@ impl managed::Manager for Maker {
 }
 
 #[derive(Clone)]
-pub(super) struct Pool(managed::Pool<Maker>);
+pub(super) struct Pool(managed::Pool<ConnectionManager>);
 
 impl Pool {
-    pub(super) fn new(route: Arc<Route>, connections: usize) -> anyhow::Result<Self> {
-        let connections = connections.max(1);
-        let maker = Maker {
-            route,
+    pub(super) fn new(connector: Arc<PrimaryConnector>, max_connections: usize) -> anyhow::Result<Self> {
+        let max_connections = max_connections.max(1);
+        let manager = ConnectionManager {
+            connector,
             generation: AtomicU64::new(0),
-            backends: Arc::new(Semaphore::new(2 * connections)),
+            backend_permits: Arc::new(Semaphore::new(2 * max_connections)),
         };
-        let pool = managed::Pool::builder(maker)
-            .max_size(connections)
+        let pool = managed::Pool::builder(manager)
+            .max_size(max_connections)
             .queue_mode(managed::QueueMode::Lifo)
             .runtime(deadpool::Runtime::Tokio1)
-            .wait_timeout(Some(CONNECTION))
-            .create_timeout(Some(CONNECTION))
+            .wait_timeout(Some(ACQUIRE_TIMEOUT))
+            .create_timeout(Some(ACQUIRE_TIMEOUT))
             .build()?;
         Ok(Self(pool))
     }
 
     /// Returns the number of queries that are waiting for a connection.
-    pub(super) fn waiting(&self) -> usize {
+    pub(super) fn queued_queries(&self) -> usize {
         self.0.status().waiting
     }
 
     /// Runs a query and returns its rows. On success, its writes are as durable as the SQL function
     /// promises. Fails if the query failed, or if its success could not be confirmed within the
     /// timeouts.
-    pub(super) async fn rows(
+    pub(super) async fn query(
         &self,
-        call: &Call,
-        parameters: &[&(dyn ToSql + Sync)],
+        query: &Query,
+        params: &[&(dyn ToSql + Sync)],
     ) -> Result<Vec<Row>, LedgerError> {
-        let mut pooled = self.connection().await?;
-        let warned = pooled.link.warnings();
+        let mut pooled = self.acquire().await?;
+        let warnings_before = pooled.connection.warning_count();
         // If this future is dropped before the response arrives, the connection must not be reused.
-        pooled.spoilt = true;
-        let answer = match tokio::time::timeout(call.limit, pooled.query(call, parameters)).await {
-            Ok(answer) => answer,
-            Err(_) => Err(LedgerError::Unavailable(SLOW)),
+        pooled.poisoned = true;
+        let result = match tokio::time::timeout(query.timeout, pooled.query(query, params)).await {
+            Ok(result) => result,
+            Err(_) => Err(LedgerError::Unavailable(RESPONSE_TIMED_OUT)),
         };
-        let answer = match answer {
+        let result = match result {
             // A warning means that the wait for the quorum was interrupted. The commit is visible
             // locally, but may not be durable.
-            Ok(_) if pooled.link.warnings() != warned => Err(LedgerError::Unavailable(UNCONFIRMED)),
+            Ok(_) if pooled.connection.warning_count() != warnings_before => Err(LedgerError::Unavailable(COMMIT_UNCONFIRMED)),
             other => other,
         };
-        match &answer {
-            Err(e) if e.spoils_connection() => {
+        match &result {
+            Err(e) if e.invalidates_connection() => {
                 // The other connections may lead to the same dead host, and each would cost its
                 // next user a timeout.
-                self.0.manager().leave(pooled.link.generation);
+                self.0.manager().retire_generation(pooled.connection.generation);
             }
-            _ => pooled.spoilt = false,
+            _ => pooled.poisoned = false,
         }
-        answer
+        result
     }
 
     /// Acquires a connection, retrying during a failover. Retries are safe because no statement has
     /// been sent yet.
-    async fn connection(&self) -> Result<Object<Maker>, LedgerError> {
-        let deadline = Instant::now() + CONNECTION;
+    async fn acquire(&self) -> Result<Object<ConnectionManager>, LedgerError> {
+        let deadline = Instant::now() + ACQUIRE_TIMEOUT;
         loop {
-            let failed = match self.0.get().await {
+            let error = match self.0.get().await {
                 Ok(pooled) => return Ok(pooled),
                 Err(PoolError::Backend(e)) => e,
                 Err(PoolError::Timeout(managed::TimeoutType::Wait)) => {
@@ -179,37 +179,37 @@ impl Pool {
                     return Err(LedgerError::Unavailable("this process is shutting down"));
                 }
             };
-            let again =
-                matches!(failed, LedgerError::Unavailable(_)) && Instant::now() + PAUSE < deadline;
-            if !again {
-                return Err(failed);
+            let should_retry =
+                matches!(error, LedgerError::Unavailable(_)) && Instant::now() + RECONNECT_DELAY < deadline;
+            if !should_retry {
+                return Err(error);
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RECONNECT_DELAY).await;
         }
     }
 }
 
-impl Pooled {
+impl PooledConnection {
     async fn query(
         &self,
-        call: &Call,
-        parameters: &[&(dyn ToSql + Sync)],
+        query: &Query,
+        params: &[&(dyn ToSql + Sync)],
     ) -> Result<Vec<Row>, LedgerError> {
-        let known = self.known(call.sql);
-        let statement = match known {
+        let cached = self.cached_statement(query.sql);
+        let statement = match cached {
             Some(statement) => statement,
             None => {
-                let statement = self.link.client.prepare_typed(call.sql, call.types).await?;
+                let statement = self.connection.client.prepare_typed(query.sql, query.types).await?;
                 if let Ok(mut prepared) = self.prepared.lock() {
-                    prepared.insert(call.sql, statement.clone());
+                    prepared.insert(query.sql, statement.clone());
                 }
                 statement
             }
         };
-        Ok(self.link.client.query(&statement, parameters).await?)
+        Ok(self.connection.client.query(&statement, params).await?)
     }
 
-    fn known(&self, sql: &str) -> Option<Statement> {
+    fn cached_statement(&self, sql: &str) -> Option<Statement> {
         self.prepared.lock().ok()?.get(sql).cloned()
     }
 }

@@ -6,22 +6,22 @@
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 use tokio_postgres::Client;
 
-use super::migrate::words;
+use super::migrate::redact_error;
 use domicile_api::names::rights::{GROUP_ROLE, Role, database, owner, role};
 
 /// The attributes that every ledger role has.
-const NOTHING_MORE: &str = "NOSUPERUSER NOCREATEDB NOCREATEROLE NOREPLICATION PASSWORD NULL";
+const ROLE_ATTRIBUTES: &str = "NOSUPERUSER NOCREATEDB NOCREATEROLE NOREPLICATION PASSWORD NULL";
 
 /// Returns SQL that creates a workflow's roles and the group role that selects certificate
 /// authentication. Can run in any database.
 #[must_use]
-pub fn roles(workflow: &str) -> String {
+pub fn ensure_roles_sql(workflow: &str) -> String {
     let mut body = "BEGIN ".to_owned();
-    ensure(&mut body, GROUP_ROLE, None);
-    ensure(&mut body, &owner(workflow), None);
-    for who in Role::ALL {
-        let name = role(workflow, who);
-        ensure(&mut body, &name, Some(who));
+    push_ensure_role(&mut body, GROUP_ROLE, None);
+    push_ensure_role(&mut body, &owner(workflow), None);
+    for client in Role::ALL {
+        let name = role(workflow, client);
+        push_ensure_role(&mut body, &name, Some(client));
         let group = escape_literal(GROUP_ROLE);
         body.push_str(&format!(
             "IF NOT EXISTS (SELECT FROM pg_catalog.pg_auth_members m \
@@ -47,8 +47,8 @@ pub fn roles(workflow: &str) -> String {
 
 /// Appends SQL that creates a role or resets its attributes. `client` is the component that logs in
 /// with the role, if any.
-fn ensure(body: &mut String, name: &str, client: Option<Role>) {
-    let (word, sign) = if client.is_some() {
+fn push_ensure_role(body: &mut String, name: &str, client: Option<Role>) {
+    let (login, negation) = if client.is_some() {
         ("LOGIN", "")
     } else {
         ("NOLOGIN", "NOT ")
@@ -67,17 +67,17 @@ fn ensure(body: &mut String, name: &str, client: Option<Role>) {
     };
     body.push_str(&format!(
         "IF NOT EXISTS (SELECT FROM pg_catalog.pg_roles WHERE rolname = {literal}) \
-         THEN CREATE ROLE {quoted} {word} {NOTHING_MORE}; {settings} \
-         ELSIF NOT EXISTS (SELECT FROM pg_catalog.pg_authid WHERE rolname = {literal} AND {sign}rolcanlogin \
+         THEN CREATE ROLE {quoted} {login} {ROLE_ATTRIBUTES}; {settings} \
+         ELSIF NOT EXISTS (SELECT FROM pg_catalog.pg_authid WHERE rolname = {literal} AND {negation}rolcanlogin \
             AND NOT rolsuper AND NOT rolcreatedb AND NOT rolcreaterole AND NOT rolreplication AND {lacks_bypass} \
             AND rolpassword IS NULL) \
-         THEN ALTER ROLE {quoted} {word} {no_bypass} {NOTHING_MORE}; END IF; "
+         THEN ALTER ROLE {quoted} {login} {no_bypass} {ROLE_ATTRIBUTES}; END IF; "
     ));
 }
 
 /// Returns a query that yields a row if the ledger's database exists.
 #[must_use]
-pub fn database_is_there(workflow: &str) -> String {
+pub fn database_exists_sql(workflow: &str) -> String {
     format!(
         "SELECT 1 FROM pg_catalog.pg_database WHERE datname = {}",
         escape_literal(&database(workflow))
@@ -87,7 +87,7 @@ pub fn database_is_there(workflow: &str) -> String {
 /// Returns SQL that creates the database. It cannot run in a transaction, and can take seconds
 /// because it copies files.
 #[must_use]
-pub fn create_database(workflow: &str) -> String {
+pub fn create_database_sql(workflow: &str) -> String {
     format!(
         "CREATE DATABASE {} OWNER {} TEMPLATE template0 ENCODING 'UTF8'",
         escape_identifier(&database(workflow)),
@@ -98,7 +98,7 @@ pub fn create_database(workflow: &str) -> String {
 /// Returns SQL that allows only the workflow's roles to connect to the database. Can run in any
 /// database.
 #[must_use]
-pub fn connections(workflow: &str) -> String {
+pub fn connect_privileges_sql(workflow: &str) -> String {
     let name = database(workflow);
     let (literal, quoted) = (escape_literal(&name), escape_identifier(&name));
     // Repeating a grant would rewrite the catalog row, so check the privileges first.
@@ -108,8 +108,8 @@ pub fn connections(workflow: &str) -> String {
             WHERE d.datname = {literal} AND (d.datacl IS NULL OR a.grantee = 0)) \
          THEN REVOKE ALL ON DATABASE {quoted} FROM PUBLIC; END IF; "
     );
-    for who in Role::ALL {
-        let role = role(workflow, who);
+    for client in Role::ALL {
+        let role = role(workflow, client);
         body.push_str(&format!(
             "IF NOT pg_catalog.has_database_privilege({}, {literal}, 'CONNECT') \
              THEN GRANT CONNECT ON DATABASE {quoted} TO {}; END IF; ",
@@ -124,17 +124,17 @@ pub fn connections(workflow: &str) -> String {
 /// Creates any missing roles, the database and its privileges. Requires a superuser connection to a
 /// database other than the ledger's. Afterward, run [`migrate`](super::migrate()) in the ledger's
 /// database.
-pub async fn prepare(client: &Client, workflow: &str) -> anyhow::Result<()> {
-    let run = async |sql: &str| client.batch_execute(sql).await.map_err(|e| words(&e));
-    run(&roles(workflow)).await?;
-    let there = client
-        .query_opt(&database_is_there(workflow), &[])
+pub async fn ensure_roles_and_database(client: &Client, workflow: &str) -> anyhow::Result<()> {
+    let run = async |sql: &str| client.batch_execute(sql).await.map_err(|e| redact_error(&e));
+    run(&ensure_roles_sql(workflow)).await?;
+    let existing = client
+        .query_opt(&database_exists_sql(workflow), &[])
         .await
-        .map_err(|e| words(&e))?;
-    if there.is_none() {
-        run(&create_database(workflow)).await?;
+        .map_err(|e| redact_error(&e))?;
+    if existing.is_none() {
+        run(&create_database_sql(workflow)).await?;
     }
-    run(&connections(workflow)).await
+    run(&connect_privileges_sql(workflow)).await
 }
 
 #[cfg(test)]
@@ -143,8 +143,8 @@ mod tests {
 
     #[test]
     fn names_are_quoted() {
-        assert!(roles("a-b").contains("\"rights-a-b-gateway\""));
-        assert!(create_database("a-b").starts_with("CREATE DATABASE \"rights-a-b\" OWNER"));
-        assert!(connections("a-b").contains("REVOKE ALL ON DATABASE \"rights-a-b\" FROM PUBLIC;"));
+        assert!(ensure_roles_sql("a-b").contains("\"rights-a-b-gateway\""));
+        assert!(create_database_sql("a-b").starts_with("CREATE DATABASE \"rights-a-b\" OWNER"));
+        assert!(connect_privileges_sql("a-b").contains("REVOKE ALL ON DATABASE \"rights-a-b\" FROM PUBLIC;"));
     }
 }

@@ -9,55 +9,55 @@ use unicode_normalization::UnicodeNormalization as _;
 
 /// The minimum number of digits in a phone number. Anything shorter is an extension, or the
 /// remainder of a placeholder such as "n/a".
-const SHORTEST_NUMBER: usize = 5;
+const MIN_PHONE_DIGITS: usize = 5;
 /// The minimum number of digits in a number with a country code. A number without country and area
 /// code has fewer.
-const SHORTEST_WITH_COUNTRY: usize = 10;
+const MIN_INTERNATIONAL_DIGITS: usize = 10;
 
 /// Returns the variants of a text: as given, trimmed, in NFC and NFD, and with full-width
 /// characters converted to ASCII. No variant is empty.
 #[must_use]
-pub fn texts(identifier: &str) -> Vec<String> {
-    let mut all = vec![identifier.to_owned()];
+pub fn text_variants(identifier: &str) -> Vec<String> {
+    let mut variants = vec![identifier.to_owned()];
     let trimmed = trim(identifier);
-    add(&mut all, trimmed.to_owned());
+    push_unique(&mut variants, trimmed.to_owned());
     if !identifier.is_ascii() {
         for text in [trimmed, identifier] {
-            add(&mut all, text.nfc().collect());
-            add(&mut all, text.nfd().collect());
+            push_unique(&mut variants, text.nfc().collect());
+            push_unique(&mut variants, text.nfd().collect());
         }
-        add(&mut all, narrow(trimmed).nfc().collect());
+        push_unique(&mut variants, to_half_width(trimmed).nfc().collect());
     }
-    all.retain(|text| !text.is_empty());
-    all
+    variants.retain(|text| !text.is_empty());
+    variants
 }
 
 /// Returns the variants of a text for comparison with a trimmed column. `btrim` removes only ASCII
 /// spaces, so the variants that keep other whitespace are included.
 #[must_use]
-pub fn trimmed_texts(identifier: &str) -> Vec<String> {
-    let mut all = texts(trim(identifier));
-    for text in texts(identifier.trim_matches(' ')) {
-        add(&mut all, text);
+pub fn trimmed_text_variants(identifier: &str) -> Vec<String> {
+    let mut variants = text_variants(trim(identifier));
+    for text in text_variants(identifier.trim_matches(' ')) {
+        push_unique(&mut variants, text);
     }
-    all
+    variants
 }
 
 /// Returns the variants of a code: without any spaces or hyphens, in NFC and NFD. Also includes the
 /// variants without only ASCII spaces and hyphens, because the database strips only those from the
 /// column.
 #[must_use]
-pub fn codes(identifier: &str) -> Vec<String> {
-    let bare = |is_ornament: fn(char) -> bool| -> String {
-        identifier.chars().filter(|c| !is_ornament(*c)).collect()
+pub fn code_variants(identifier: &str) -> Vec<String> {
+    let strip = |is_separator: fn(char) -> bool| -> String {
+        identifier.chars().filter(|c| !is_separator(*c)).collect()
     };
-    let mut all = texts(&bare(|c| is_space(c) || is_hyphen(c)));
-    if !all.is_empty() {
-        for text in texts(&bare(|c| matches!(c, ' ' | '-'))) {
-            add(&mut all, text);
+    let mut variants = text_variants(&strip(|c| is_space(c) || is_hyphen(c)));
+    if !variants.is_empty() {
+        for text in text_variants(&strip(|c| matches!(c, ' ' | '-'))) {
+            push_unique(&mut variants, text);
         }
     }
-    all
+    variants
 }
 
 /// Returns the variants of a phone number, reduced to digits and a plus sign.
@@ -66,28 +66,28 @@ pub fn codes(identifier: &str) -> Vec<String> {
 /// national number matches only itself. So does a number with neither a country code nor a trunk
 /// prefix: 1512 3456789 could be in Germany, China or Texas.
 #[must_use]
-pub fn telephones(identifier: &str, country: Option<&str>) -> Vec<String> {
-    understand(identifier, country).0
+pub fn phone_variants(identifier: &str, country: Option<&str>) -> Vec<String> {
+    parse_phone_number(identifier, country).0
 }
 
 /// Returns a phone number with its country code as digits only, as a numeric column stores it.
 /// Returns `None` if the country is unknown.
 #[must_use]
-pub fn whole_telephone(identifier: &str, country: Option<&str>) -> Option<String> {
-    understand(identifier, country).1
+pub fn international_phone_number(identifier: &str, country: Option<&str>) -> Option<String> {
+    parse_phone_number(identifier, country).1
 }
 
 /// Returns all variants of a phone number, and its international form if the country is known.
-fn understand(identifier: &str, country: Option<&str>) -> (Vec<String>, Option<String>) {
-    let identifier = &narrow(trim(identifier));
+fn parse_phone_number(identifier: &str, country: Option<&str>) -> (Vec<String>, Option<String>) {
+    let identifier = &to_half_width(trim(identifier));
     let digits = |text: &str| -> String {
-        let dialled = text.chars().filter(|c| c.is_ascii_digit() || *c == '+');
-        dialled.collect()
+        let dialed = text.chars().filter(|c| c.is_ascii_digit() || *c == '+');
+        dialed.collect()
     };
     // Reduce the text as the database reduces the column, so that an identical stored value always
     // matches.
     let reduced = digits(&identifier.replace("(0)", ""));
-    if reduced.bytes().filter(u8::is_ascii_digit).count() < SHORTEST_NUMBER {
+    if reduced.bytes().filter(u8::is_ascii_digit).count() < MIN_PHONE_DIGITS {
         return (Vec::new(), None);
     }
     let before_zero = identifier
@@ -102,92 +102,92 @@ fn understand(identifier: &str, country: Option<&str>) -> (Vec<String>, Option<S
     } else {
         digits(identifier)
     };
-    let mut all = vec![given.clone()];
+    let mut variants = vec![given.clone()];
     // Without its leading zero, (0)1512 3456789 would be a number in Texas.
     if before_zero.is_none_or(|b| !b.is_empty()) {
-        add(&mut all, reduced);
+        push_unique(&mut variants, reduced);
     }
-    let abroad = given.strip_prefix('+').or_else(|| given.strip_prefix("00"));
-    let abroad = abroad.or_else(|| begins_with_country.then_some(&*given));
-    let home = country.map(|code| (code, trunks(code)));
-    let longest = country.and_then(longest_plain);
-    let number = abroad.map(str::to_owned).or_else(|| {
-        let (code, trunks) = home?;
-        if longest.is_some_and(|longest| given.len() > longest) && given.starts_with(code) {
+    let international = given.strip_prefix('+').or_else(|| given.strip_prefix("00"));
+    let international = international.or_else(|| begins_with_country.then_some(&*given));
+    let default_country = country.map(|code| (code, trunk_prefixes(code)));
+    let max_national_len = country.and_then(max_national_digits);
+    let number = international.map(str::to_owned).or_else(|| {
+        let (code, trunks) = default_country?;
+        if max_national_len.is_some_and(|max_national_len| given.len() > max_national_len) && given.starts_with(code) {
             return Some(given.clone());
         }
-        let mut trunks = trunks.iter().filter(|trunk| is_national(&given, trunk));
-        let area = trunks.find_map(|trunk| given.strip_prefix(trunk))?;
-        Some(format!("{code}{area}"))
+        let mut trunks = trunks.iter().filter(|trunk| is_unambiguously_national(&given, trunk));
+        let national_number = trunks.find_map(|trunk| given.strip_prefix(trunk))?;
+        Some(format!("{code}{national_number}"))
     });
     let Some(mut number) = number else {
-        return (all, None);
+        return (variants, None);
     };
-    if let Some((code, trunks)) = home
-        && let Some(area) = number.strip_prefix(code).map(str::to_owned)
+    if let Some((code, trunks)) = default_country
+        && let Some(national_number) = number.strip_prefix(code).map(str::to_owned)
     {
-        let begins_with_zero = trunks.contains(&"0");
+        let has_zero_trunk = trunks.contains(&"0");
         // Strip a trunk prefix that follows the country code without parentheses.
-        let area = match area.strip_prefix('0') {
-            Some(rest) if begins_with_zero => {
+        let national_number = match national_number.strip_prefix('0') {
+            Some(rest) if has_zero_trunk => {
                 number = format!("{code}{rest}");
                 rest.to_owned()
             }
-            _ => area,
+            _ => national_number,
         };
         for trunk in trunks {
-            let written = format!("{trunk}{area}");
-            if is_national(&written, trunk) {
-                add(&mut all, written);
+            let variant = format!("{trunk}{national_number}");
+            if is_unambiguously_national(&variant, trunk) {
+                push_unique(&mut variants, variant);
             }
         }
-        if begins_with_zero {
-            add(&mut all, format!("+{code}0{area}"));
+        if has_zero_trunk {
+            push_unique(&mut variants, format!("+{code}0{national_number}"));
         }
     }
-    add(&mut all, format!("+{number}"));
-    add(&mut all, format!("00{number}"));
+    push_unique(&mut variants, format!("+{number}"));
+    push_unique(&mut variants, format!("00{number}"));
     // Add the international form without a plus sign only if it cannot be a national number: either
     // all national numbers start with a zero, or it is longer than any national number and does not
     // start with a trunk prefix such as 8.
     let trunk = |trunk: &str| !trunk.is_empty() && number.starts_with(trunk);
-    let has_country = match longest {
-        Some(longest) => {
-            number.len() > longest && !trunks(country.unwrap_or_default()).iter().any(|t| trunk(t))
+    let has_country = match max_national_len {
+        Some(max_national_len) => {
+            number.len() > max_national_len && !trunk_prefixes(country.unwrap_or_default()).iter().any(|t| trunk(t))
         }
         None => {
-            home.is_some_and(|(_, trunks)| trunks == ["0"]) && number.len() >= SHORTEST_WITH_COUNTRY
+            default_country.is_some_and(|(_, trunks)| trunks == ["0"]) && number.len() >= MIN_INTERNATIONAL_DIGITS
         }
     };
     if has_country {
-        add(&mut all, number.clone());
+        push_unique(&mut variants, number.clone());
     }
-    (all, Some(number))
+    (variants, Some(number))
 }
 
 /// Returns whether a number with this trunk prefix cannot be mistaken for a foreign number without
 /// its plus sign. No country code starts with 0, or with 89 as Russian mobile numbers do. The trunk
 /// prefix 1 equals its own country code.
-fn is_national(written: &str, trunk: &str) -> bool {
-    written.starts_with('0') || written.starts_with("89") && trunk == "8" || trunk == "1"
+fn is_unambiguously_national(number: &str, trunk: &str) -> bool {
+    number.starts_with('0') || number.starts_with("89") && trunk == "8" || trunk == "1"
 }
 
 /// Normalizes an identifier for search: half-width, without whitespace, lowercase and in NFC.
 #[must_use]
-pub fn plain(text: &str) -> String {
-    let narrow = narrow(text);
-    let bare = narrow.chars().filter(|c| !is_space(*c));
-    bare.flat_map(char::to_lowercase).nfc().collect()
+pub fn normalize(text: &str) -> String {
+    let half_width = to_half_width(text);
+    let without_spaces = half_width.chars().filter(|c| !is_space(*c));
+    without_spaces.flat_map(char::to_lowercase).nfc().collect()
 }
 
 /// Converts full-width letters, digits and punctuation, which Chinese and Japanese keyboards
 /// produce, to ASCII.
-fn narrow(text: &str) -> String {
-    let usual = |c: char| match c {
+fn to_half_width(text: &str) -> String {
+    let convert = |c: char| match c {
         '\u{ff01}'..='\u{ff5e}' => char::from_u32(u32::from(c) - 0xfee0).unwrap_or(c),
         _ => c,
     };
-    text.chars().map(usual).collect()
+    text.chars().map(convert).collect()
 }
 
 /// Trims whitespace, including zero-width characters.
@@ -196,9 +196,9 @@ pub fn trim(text: &str) -> &str {
     text.trim_matches(is_space)
 }
 
-fn add(all: &mut Vec<String>, one: String) {
-    if !all.contains(&one) {
-        all.push(one);
+fn push_unique(variants: &mut Vec<String>, variant: String) {
+    if !variants.contains(&variant) {
+        variants.push(variant);
     }
 }
 
@@ -217,7 +217,7 @@ fn is_hyphen(c: char) -> bool {
 
 /// Returns a country's trunk prefixes (dialed before the area code in domestic calls), longest
 /// first. The default is 0.
-fn trunks(code: &str) -> &'static [&'static str] {
+fn trunk_prefixes(code: &str) -> &'static [&'static str] {
     match code {
         "1" | "692" => &["1", ""],
         "7" | "993" | "998" => &["8"],
@@ -239,7 +239,7 @@ fn trunks(code: &str) -> &'static [&'static str] {
 /// Returns the maximum length of a national number in countries where the trunk prefix is often
 /// omitted, such as (11) 91234-5678 in Brazil. In these countries, a number without an area code is
 /// always shorter than one with it.
-fn longest_plain(code: &str) -> Option<usize> {
+fn max_national_digits(code: &str) -> Option<usize> {
     match code {
         "7" | "57" | "90" | "91" => Some(10),
         "51" => Some(9),
@@ -254,50 +254,50 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_text_is_itself_without_what_is_around_it_and_in_either_form() {
-        assert_eq!(texts("ada@example.com"), ["ada@example.com"]);
-        assert_eq!(texts(" 012\u{a0}\u{feff}"), [" 012\u{a0}\u{feff}", "012"]);
-        assert_eq!(texts("zoe\u{308}"), ["zoe\u{308}", "zo\u{eb}"]);
-        assert_eq!(texts("zo\u{eb}"), ["zo\u{eb}", "zoe\u{308}"]);
-        assert_eq!(texts(""), [""; 0]);
-        assert_eq!(texts("\u{200b}"), ["\u{200b}"]);
+    fn text_variants_cover_trimming_and_unicode_forms() {
+        assert_eq!(text_variants("ada@example.com"), ["ada@example.com"]);
+        assert_eq!(text_variants(" 012\u{a0}\u{feff}"), [" 012\u{a0}\u{feff}", "012"]);
+        assert_eq!(text_variants("zoe\u{308}"), ["zoe\u{308}", "zo\u{eb}"]);
+        assert_eq!(text_variants("zo\u{eb}"), ["zo\u{eb}", "zoe\u{308}"]);
+        assert_eq!(text_variants(""), [""; 0]);
+        assert_eq!(text_variants("\u{200b}"), ["\u{200b}"]);
         assert_eq!(
-            texts("\u{ff21}-\u{ff14}\u{ff17}"),
+            text_variants("\u{ff21}-\u{ff14}\u{ff17}"),
             ["\u{ff21}-\u{ff14}\u{ff17}", "A-47"]
         );
     }
 
     #[test]
-    fn a_code_has_no_spaces_and_no_hyphens() {
-        assert_eq!(codes(" AB-1234 5 "), ["AB12345"]);
-        assert_eq!(codes(" AB-12\u{2011}34"), ["AB1234", "AB12\u{2011}34"]);
-        assert_eq!(codes("- -"), [""; 0]);
-        assert_eq!(codes("AB.12/3"), ["AB.12/3"]);
+    fn code_variants_strip_spaces_and_hyphens() {
+        assert_eq!(code_variants(" AB-1234 5 "), ["AB12345"]);
+        assert_eq!(code_variants(" AB-12\u{2011}34"), ["AB1234", "AB12\u{2011}34"]);
+        assert_eq!(code_variants("- -"), [""; 0]);
+        assert_eq!(code_variants("AB.12/3"), ["AB.12/3"]);
     }
 
     #[test]
-    fn who_is_looked_for_has_neither_capitals_nor_spaces() {
-        for written in [
+    fn normalize_removes_case_and_whitespace() {
+        for input in [
             " Zoe\u{308}@Example.com\u{200b}",
             "zo\u{eb} @EXAMPLE.COM",
             "\u{ff3a}o\u{eb}\u{ff20}example\u{ff0e}com",
         ] {
-            assert_eq!(plain(written), "zo\u{eb}@example.com");
+            assert_eq!(normalize(input), "zo\u{eb}@example.com");
         }
     }
 
-    fn same(one: &str, other: &str, country: Option<&str>) -> bool {
+    fn phone_matches(number: &str, other: &str, country: Option<&str>) -> bool {
         // The database reduces the stored value to its digits and plus sign.
-        let held: String = other
+        let reduced: String = other
             .replace("(0)", "")
             .chars()
             .filter(|c| c.is_ascii_digit() || *c == '+')
             .collect();
-        telephones(one, country).contains(&held)
+        phone_variants(number, country).contains(&reduced)
     }
 
     #[test]
-    fn a_telephone_number_is_the_same_however_it_is_written() {
+    fn phone_number_matches_across_formats() {
         let german = [
             "+49 151 234 5678",
             "0049-151-2345678",
@@ -306,15 +306,15 @@ mod tests {
             "+4901512345678",
             "491512345678",
         ];
-        for one in german {
+        for number in german {
             for other in german {
                 // Without a plus sign, the input cannot be recognized as international.
-                if one != "491512345678" {
-                    assert!(same(one, other, Some("49")), "{one} {other}");
+                if number != "491512345678" {
+                    assert!(phone_matches(number, other, Some("49")), "{number} {other}");
                 }
             }
         }
-        for (one, other, country) in [
+        for (number, other, country) in [
             ("+1 555 123 4567", "1-555-123-4567", "1"),
             ("+39 06 1234567", "06 1234567", "39"),
             ("+7 912 3456789", "8 912 345-67-89", "7"),
@@ -327,27 +327,27 @@ mod tests {
             ("79123456789", "8 912 345-67-89", "7"),
             ("49 (0)151 2345678", "0151 2345678", "49"),
         ] {
-            assert!(same(one, other, Some(country)), "{one} {other}");
-            assert!(same(other, one, Some(country)), "{other} {one}");
+            assert!(phone_matches(number, other, Some(country)), "{number} {other}");
+            assert!(phone_matches(other, number, Some(country)), "{other} {number}");
         }
-        assert!(same("+49 151 2345678", "0049 (0)151 2345678", None));
-        assert!(same("0151 2345678", "0151-2345678", None));
+        assert!(phone_matches("+49 151 2345678", "0049 (0)151 2345678", None));
+        assert!(phone_matches("0151 2345678", "0151-2345678", None));
         let wide = "\u{ff10}\u{ff19}\u{ff10}\u{ff0d}1234\u{ff0d}5678";
-        assert!(same(wide, "+81 90 1234 5678", Some("81")));
+        assert!(phone_matches(wide, "+81 90 1234 5678", Some("81")));
     }
 
     #[test]
-    fn a_number_is_itself_with_whatever_stands_in_it() {
+    fn phone_number_always_matches_itself() {
         for number in ["49 (0)151 2345678", "12 (0) 345678", "0049 (0)151 2345678"] {
             for country in [None, Some("49"), Some("55"), Some("7")] {
-                assert!(same(number, number, country), "{number} {country:?}");
+                assert!(phone_matches(number, number, country), "{number} {country:?}");
             }
         }
     }
 
     #[test]
-    fn nobody_of_another_country_has_the_same_number() {
-        for (one, other, country) in [
+    fn phone_number_does_not_match_foreign_numbers() {
+        for (number, other, country) in [
             // Without a default country, a national number could be in any country.
             ("+49 151 2345678", "0151 2345678", None),
             ("0151 2345678", "+49 151 2345678", None),
@@ -374,36 +374,36 @@ mod tests {
             // A number in Vietnam and a number in Ryazan, Russia.
             ("+84 912 345 678", "8 491 234-56-78", Some("7")),
         ] {
-            assert!(!same(one, other, country), "{one} {other}");
-            assert!(!same(other, one, country), "{other} {one}");
+            assert!(!phone_matches(number, other, country), "{number} {other}");
+            assert!(!phone_matches(other, number, country), "{other} {number}");
         }
-        assert!(!same("(0)1512 3456789", "1 512 345 6789", Some("49")));
-        for nothing in ["", "n/a", "+", "1234", "(0)"] {
-            assert_eq!(telephones(nothing, Some("49")), [""; 0]);
+        assert!(!phone_matches("(0)1512 3456789", "1 512 345 6789", Some("49")));
+        for invalid in ["", "n/a", "+", "1234", "(0)"] {
+            assert_eq!(phone_variants(invalid, Some("49")), [""; 0]);
         }
     }
 
     proptest! {
         #[test]
-        fn the_spelling_that_is_given_is_one_of_them(text in "\\PC{1,20}") {
-            prop_assert_eq!(texts(&text).remove(0), text);
+        fn first_text_variant_is_the_input(text in "\\PC{1,20}") {
+            prop_assert_eq!(text_variants(&text).remove(0), text);
         }
 
         /// Every variant identifies the same data subject as the input.
         #[test]
-        fn trimmed_texts_mean_the_same(text in "[a-z\u{e9}\u{eb}\u{308} ]{1,8}") {
-            let form = |t: &str| narrow(trim(t)).nfc().collect::<String>();
-            for spelling in texts(&text) {
+        fn text_variants_have_same_canonical_form(text in "[a-z\u{e9}\u{eb}\u{308} ]{1,8}") {
+            let form = |t: &str| to_half_width(trim(t)).nfc().collect::<String>();
+            for spelling in text_variants(&text) {
                 prop_assert_eq!(form(&spelling), form(&text));
             }
         }
 
         #[test]
-        fn numbers_of_two_countries_have_no_spelling_in_common(
+        fn numbers_of_different_countries_share_no_variant(
             a in "[1-9][0-9]{8,9}", b in "[1-9][0-9]{8,9}", home in prop::sample::select(vec![None, Some("49"), Some("1"), Some("39"), Some("55"), Some("7")])
         ) {
-            let (one, other) = (telephones(&format!("+49{a}"), home), telephones(&format!("+43{b}"), home));
-            prop_assert!(one.iter().all(|s| !other.contains(s)), "{:?} {:?}", one, other);
+            let (number, other) = (phone_variants(&format!("+49{a}"), home), phone_variants(&format!("+43{b}"), home));
+            prop_assert!(number.iter().all(|s| !other.contains(s)), "{:?} {:?}", number, other);
         }
     }
 }

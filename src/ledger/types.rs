@@ -9,16 +9,16 @@ use jiff::civil::Date;
 use serde::Deserialize;
 use uuid::Uuid;
 
-use crate::model::{Acceptance, Channel, Evidence, Finding, Kind, Omission, Outcome, State};
+use crate::model::{Acceptance, Channel, Evidence, Finding, Kind, Omission, FinalOutcome, RequestState};
 use domicile_api::rights_workflow::Regime;
 
 /// An HMAC-SHA256 under the workflow's hash key.
-pub type Hash = [u8; 32];
+pub type KeyedHash = [u8; 32];
 
 /// A submission as the ledger stores it, with computed deadlines and encrypted identifiers. Created
 /// by [`Keyring::encrypt_submission`](crate::encryption::Keyring::encrypt_submission).
 #[derive(Clone, PartialEq, Eq)]
-pub struct SealedFiling {
+pub struct EncryptedSubmission {
     /// A UUIDv7.
     pub id: Uuid,
     pub kind: Kind,
@@ -34,29 +34,29 @@ pub struct SealedFiling {
     /// The legal response deadline.
     pub answer_by: Timestamp,
     /// Keyed hash of all identifiers together.
-    pub subject: Hash,
+    pub subject_hash: KeyedHash,
     /// Keyed hash of the idempotency key.
-    pub idempotency: Option<Hash>,
+    pub idempotency_hash: Option<KeyedHash>,
     /// Keyed hash of the request's content, which distinguishes a duplicate from a conflict.
-    pub content: Hash,
+    pub content_hash: KeyedHash,
     /// The day whose key wraps the request key.
     pub key_epoch: Date,
     /// The wrapped request key.
     pub wrapped_key: Vec<u8>,
     /// The encrypted identifiers.
-    pub sealed: Vec<u8>,
+    pub ciphertext: Vec<u8>,
     /// The data subject's encrypted message.
     pub message: Option<Vec<u8>>,
     /// Whether the request goes to review if no target has a match.
-    pub reviewed: bool,
+    pub review_if_no_match: bool,
     /// The name and keyed hash of each identifier value.
-    pub hashes: Vec<(String, Hash)>,
+    pub hashes: Vec<(String, KeyedHash)>,
     /// For each identifier value, the first 16 bytes of the keyed hash of its normalized form. The
     /// desk searches by these.
-    pub mentions: Vec<[u8; 16]>,
+    pub search_hashes: Vec<[u8; 16]>,
 }
 
-impl fmt::Debug for SealedFiling {
+impl fmt::Debug for EncryptedSubmission {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "SealedFiling({})", self.id)
     }
@@ -64,12 +64,12 @@ impl fmt::Debug for SealedFiling {
 
 /// The result of one submission. In every case, the underlying data is replicated to the quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Filed {
+pub enum SubmitResult {
     /// The request was stored.
-    New,
+    Created,
     /// The request with this ID has the same idempotency key or ID, and the same content. A retry
     /// after a lost response gets this result with its own ID.
-    Same(Uuid),
+    Duplicate(Uuid),
     /// The request with this ID has the same idempotency key or ID, but different content. Nothing
     /// was stored.
     Conflict(Uuid),
@@ -77,14 +77,14 @@ pub enum Filed {
 
 /// The outcome of an action on a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Changed {
-    Yes,
-    Already,
+pub enum ActionOutcome {
+    Applied,
+    AlreadyApplied,
     /// The request's current state does not allow the action.
     TooLate,
-    Unknown,
+    NotFound,
     /// The acting user submitted the request, so another user must approve it.
-    Own,
+    SelfApprovalDenied,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -104,7 +104,7 @@ pub enum StepState {
 
 /// The reason why steps at a target fail or cannot run.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct HeldUp {
+pub struct FailureSummary {
     /// A reason code.
     pub reason: String,
     /// The problem, its location and its remedy. May name objects, but never contains data values.
@@ -136,13 +136,13 @@ pub struct StepView {
     pub retired: bool,
     /// Set if a failure of the whole target blocks the step.
     #[serde(default)]
-    pub held_up: Option<HeldUp>,
+    #[serde(rename = "held_up")] pub target_failure: Option<FailureSummary>,
     /// When the lease expires or the wait ends.
     #[serde(default)]
     pub due_at: Option<Timestamp>,
     /// Set once the step is done.
     #[serde(default)]
-    pub outcome: Option<Outcome>,
+    pub outcome: Option<FinalOutcome>,
     #[serde(default)]
     pub evidence: Option<Evidence>,
     /// The data that the target's rules omit, and that the outcome and evidence therefore do not
@@ -173,7 +173,7 @@ pub struct Decision {
 
 /// The metadata that is needed to read a finished export.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Archive {
+pub struct ExportArchive {
     /// With `wrapped_key`, the input for
     /// [`Keyring::chunk_key`](crate::encryption::Keyring::chunk_key).
     pub key_epoch: Date,
@@ -183,7 +183,7 @@ pub struct Archive {
     pub parts: Vec<ArchivePart>,
 }
 
-impl fmt::Debug for Archive {
+impl fmt::Debug for ExportArchive {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Archive({} parts)", self.parts.len())
     }
@@ -194,8 +194,8 @@ impl fmt::Debug for Archive {
 pub struct ArchivePart {
     pub target: String,
     /// The [queue](StepId::queue) of the export step.
-    pub lane: i32,
-    pub pieces: i32,
+    #[serde(rename = "lane")] pub queue: i32,
+    #[serde(rename = "pieces")] pub chunk_count: i32,
     pub exported_at: Timestamp,
     /// The evidence that the connector reported for the export.
     pub evidence: Evidence,
@@ -203,13 +203,13 @@ pub struct ArchivePart {
 
 /// The result of storing an export chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kept {
-    Yes,
+pub enum StoreChunkResult {
+    Stored,
     /// Another worker has claimed the step, or a failover lost earlier chunks. The export must
     /// restart.
-    Lost,
+    LeaseLost,
     /// The request's export has reached the limit of 1 GiB.
-    Full,
+    TooLarge,
 }
 
 /// A request as the gateway and the desk show it. Contains no identifiers.
@@ -221,7 +221,7 @@ pub struct RequestView {
     /// release does not know.
     pub regimes: Vec<String>,
     pub channel: Channel,
-    pub state: State,
+    pub state: RequestState,
     /// The time of receipt, from which the deadlines are computed.
     pub received_at: Timestamp,
     /// The deadline for acknowledging receipt, if a law sets one.
@@ -263,7 +263,7 @@ impl RequestView {
 pub struct ListFilter {
     /// The state to list. Defaults to all non-terminal states. Terminal states can be listed only
     /// one at a time.
-    pub state: Option<State>,
+    pub state: Option<RequestState>,
     /// If set, only requests whose deadline is before this time. Ignored for terminal states.
     pub due_before: Option<Timestamp>,
 }
@@ -278,14 +278,14 @@ pub struct Cursor {
 
 /// A request in the gateway's list.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listed {
+pub struct RequestSummary {
     pub id: Uuid,
     pub kind: Kind,
     /// The applicable laws. Kept as strings, because a newer gateway may use a regime that this
     /// release does not know.
     pub regimes: Vec<String>,
     pub channel: Channel,
-    pub state: State,
+    pub state: RequestState,
     /// The time of receipt, from which the deadlines are computed.
     pub received_at: Timestamp,
     /// The deadline for acknowledging receipt, if a law sets one.
@@ -301,7 +301,7 @@ pub struct Listed {
     pub steps_failing: u32,
 }
 
-impl Listed {
+impl RequestSummary {
     /// Returns the pagination cursor that continues after this row.
     #[must_use]
     pub fn cursor(&self) -> Cursor {
@@ -318,7 +318,7 @@ pub struct StepId {
     pub request: Uuid,
     /// The ID of the work queue (`ledger.lane`) for the target and its regions. Negative for
     /// exports.
-    pub lane: i32,
+    pub queue: i32,
 }
 
 /// A worker's lease token for a step. Each claim gets a random token, so that two claims of one
@@ -328,7 +328,7 @@ pub struct Lease(pub Uuid);
 
 /// A step that a worker has claimed.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Claimed {
+pub struct ClaimedStep {
     pub step: StepId,
     pub lease: Lease,
     /// When the lease expires, by the ledger's clock.
@@ -336,7 +336,7 @@ pub struct Claimed {
     pub kind: Kind,
     pub received_at: Timestamp,
     /// When the request was submitted, by the ledger's clock.
-    pub filed_at: Timestamp,
+    pub submitted_at: Timestamp,
     /// The legal deadline.
     pub deadline: Timestamp,
     /// The number of claims, including this one.
@@ -346,16 +346,16 @@ pub struct Claimed {
     /// Whether the erasure was verified once, and this claim is for the second probe.
     pub settling: bool,
     /// The evidence of erasures under earlier claims, which are not yet finally verified.
-    pub erasure: Option<Evidence>,
+    pub prior_evidence: Option<Evidence>,
     /// With `wrapped_key` and `ciphertext`, the input for
     /// [`Keyring::decrypt_identifiers`](crate::encryption::Keyring::decrypt_identifiers).
     pub key_epoch: Date,
     pub wrapped_key: Vec<u8>,
     /// The encrypted identifiers.
-    pub sealed: Vec<u8>,
+    pub ciphertext: Vec<u8>,
 }
 
-impl fmt::Debug for Claimed {
+impl fmt::Debug for ClaimedStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Claimed")
             .field("step", &self.step)
@@ -369,23 +369,23 @@ impl fmt::Debug for Claimed {
 
 /// A worker's report on a step that it claimed.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Finished {
+pub struct FinishedStep {
     pub step: StepId,
     pub lease: Lease,
-    pub how: How,
+    pub result: AttemptResult,
     /// For a step that is not done, the evidence of unverified erasures, which the next claim
     /// receives. `None` keeps the stored evidence.
-    pub erased: Option<Evidence>,
+    pub unverified_evidence: Option<Evidence>,
     /// The [digest](crate::workflow_file::Target::rules_digest) of the rules that the worker
     /// applied.
-    pub rules: Option<Arc<str>>,
+    pub rules_digest: Option<Arc<str>>,
 }
 
 /// The result of one attempt at a step.
 #[derive(Clone, Debug, PartialEq)]
-pub enum How {
+pub enum AttemptResult {
     /// The step is complete. If the evidence is empty, the step is retried instead.
-    Done(Outcome, Evidence),
+    Done(FinalOutcome, Evidence),
     /// The erasure was verified, and must be probed again after the settle period.
     Settle {
         /// The settle period.
@@ -410,7 +410,7 @@ pub enum How {
 /// Counts of the open requests in one state.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct RequestCount {
-    pub state: State,
+    pub state: RequestState,
     pub count: u64,
     #[serde(default)]
     pub nearest_deadline: Option<Timestamp>,
@@ -428,7 +428,7 @@ pub struct RequestCount {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct KindCount {
     pub kind: Kind,
-    pub state: State,
+    pub state: RequestState,
     pub count: u64,
     /// The number of requests that are past their deadline.
     pub overdue: u64,
@@ -437,7 +437,7 @@ pub struct KindCount {
 /// Timing statistics over a target's batches, where each batch processed `n` steps in `t` seconds.
 /// `time / weight` estimates the seconds per step.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Spent {
+pub struct BatchStats {
     /// The sum of `t·n`.
     pub time: f64,
     /// The sum of `n·n`.
@@ -474,7 +474,7 @@ pub struct StepCount {
     pub failing: u64,
     /// Failing steps with less than a fifth of their time to the deadline left. These need
     /// attention.
-    pub raised: u64,
+    #[serde(rename = "raised")] pub at_risk: u64,
     /// Unfinished steps that are past their deadline.
     pub overdue: u64,
     /// The earliest deadline of an unfinished step.
@@ -485,10 +485,10 @@ pub struct StepCount {
     pub oldest_received: Option<Timestamp>,
     /// Set if a failure of the whole target blocks the steps.
     #[serde(default)]
-    pub held_up: Option<HeldUp>,
+    #[serde(rename = "held_up")] pub target_failure: Option<FailureSummary>,
     /// An example of an individual step's failure.
     #[serde(default)]
-    pub last_failure: Option<HeldUp>,
+    pub last_failure: Option<FailureSummary>,
     /// Whether the target was removed from the workflow while requests still wait for it.
     #[serde(default)]
     pub retired: bool,
@@ -496,8 +496,8 @@ pub struct StepCount {
 
 /// The number of closed requests in one terminal state.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct EndedCount {
-    pub state: State,
+pub struct ClosedCount {
+    pub state: RequestState,
     pub count: u64,
 }
 
@@ -516,17 +516,17 @@ pub struct RuleFinding {
 
 /// A snapshot of the ledger's open requests, steps and findings.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct Counts {
+pub struct LedgerCounts {
     /// The time of the snapshot, by the ledger's clock.
     pub at: Timestamp,
     /// Open requests by state. States without requests are omitted.
     pub requests: Vec<RequestCount>,
     /// Open requests other than erasures, by kind and state.
     #[serde(default)]
-    pub others: Vec<KindCount>,
+    #[serde(rename = "others")] pub non_erasures: Vec<KindCount>,
     /// Requests that closed within the last day, by state.
     #[serde(default)]
-    pub ended: Vec<EndedCount>,
+    #[serde(rename = "ended")] pub recently_closed: Vec<ClosedCount>,
     /// Steps by target.
     pub steps: Vec<StepCount>,
     /// The findings that workers reported about the targets' rules.
@@ -544,7 +544,7 @@ pub struct Counts {
     pub empty: bool,
 }
 
-impl Counts {
+impl LedgerCounts {
     /// Returns the number of open requests.
     #[must_use]
     pub fn open(&self) -> u64 {
@@ -558,15 +558,15 @@ impl Counts {
         let in_review = self
             .requests
             .iter()
-            .filter(|r| r.state == State::InReview)
+            .filter(|r| r.state == RequestState::InReview)
             .map(|r| r.count);
-        let by_hand = self
-            .others
+        let manual = self
+            .non_erasures
             .iter()
-            .filter(|o| o.state == State::InReview && o.kind.is_by_hand())
+            .filter(|o| o.state == RequestState::InReview && o.kind.is_by_hand())
             .map(|o| o.count);
-        let others = by_hand.sum::<u64>().saturating_add(self.held);
-        in_review.sum::<u64>().saturating_sub(others)
+        let other_causes = manual.sum::<u64>().saturating_add(self.held);
+        in_review.sum::<u64>().saturating_sub(other_causes)
     }
 
     /// Returns the earliest legal deadline of an open request.

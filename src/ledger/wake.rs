@@ -11,111 +11,111 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
-use super::connect::Route;
+use super::connect::PrimaryConnector;
 
 /// The minimum time between two notifications.
-const QUIET: Duration = Duration::from_millis(5);
+const MIN_NOTIFY_INTERVAL: Duration = Duration::from_millis(5);
 /// The delay between connection attempts.
-const PAUSE: Duration = Duration::from_millis(250);
+const RECONNECT_DELAY: Duration = Duration::from_millis(250);
 /// The timeout of one statement.
-const LIMIT: Duration = Duration::from_secs(3);
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Notifies workers over a dedicated connection. Dropping it stops its background task.
-pub struct Waker {
-    work: Arc<Notify>,
+pub struct WorkNotifier {
+    signal: Arc<Notify>,
     task: JoinHandle<()>,
 }
 
-impl Drop for Waker {
+impl Drop for WorkNotifier {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-impl Waker {
-    pub(super) fn new(route: Arc<Route>) -> Self {
-        let work = Arc::new(Notify::new());
-        let task = tokio::spawn(tell(route, work.clone()));
-        Self { work, task }
+impl WorkNotifier {
+    pub(super) fn new(connector: Arc<PrimaryConnector>) -> Self {
+        let signal = Arc::new(Notify::new());
+        let task = tokio::spawn(notify_loop(connector, signal.clone()));
+        Self { signal, task }
     }
 
     /// Schedules a notification and returns immediately. Calls in quick succession are coalesced.
-    pub fn wake(&self) {
-        self.work.notify_one();
+    pub fn notify(&self) {
+        self.signal.notify_one();
     }
 }
 
-async fn tell(route: Arc<Route>, work: Arc<Notify>) {
-    let mut link = None;
+async fn notify_loop(connector: Arc<PrimaryConnector>, signal: Arc<Notify>) {
+    let mut connection = None;
     loop {
-        work.notified().await;
-        if link.is_none() {
-            link = match route.connect(0, None).await {
-                Ok(link) => Some(link),
+        signal.notified().await;
+        if connection.is_none() {
+            connection = match connector.connect(0, None).await {
+                Ok(connection) => Some(connection),
                 Err(_) => {
                     // Drop the notification: workers cannot be listening either, and they poll when
                     // they reconnect.
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(RECONNECT_DELAY).await;
                     continue;
                 }
             };
         }
-        if let Some(connected) = &link {
+        if let Some(connected) = &connection {
             // A notification does not need to be durable.
             let sql = "SET synchronous_commit = off; NOTIFY rights_work";
-            let notified = tokio::time::timeout(LIMIT, connected.client.batch_execute(sql)).await;
-            if !matches!(notified, Ok(Ok(()))) {
-                link = None;
-                route.leave();
+            let result = tokio::time::timeout(STATEMENT_TIMEOUT, connected.client.batch_execute(sql)).await;
+            if !matches!(result, Ok(Ok(()))) {
+                connection = None;
+                connector.forget_primary();
                 // Retry on a new connection.
-                work.notify_one();
-                tokio::time::sleep(PAUSE).await;
+                signal.notify_one();
+                tokio::time::sleep(RECONNECT_DELAY).await;
             }
         }
-        tokio::time::sleep(QUIET).await;
+        tokio::time::sleep(MIN_NOTIFY_INTERVAL).await;
     }
 }
 
 /// Receives work notifications on a dedicated connection. Dropping it stops its background task.
-pub struct Listener {
-    work: Arc<Notify>,
+pub struct WorkListener {
+    signal: Arc<Notify>,
     task: JoinHandle<()>,
 }
 
-impl Drop for Listener {
+impl Drop for WorkListener {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-impl Listener {
-    pub(super) fn new(route: Arc<Route>) -> Self {
-        let work = Arc::new(Notify::new());
-        let task = tokio::spawn(hear(route, work.clone()));
-        Self { work, task }
+impl WorkListener {
+    pub(super) fn new(connector: Arc<PrimaryConnector>) -> Self {
+        let signal = Arc::new(Notify::new());
+        let task = tokio::spawn(listen_loop(connector, signal.clone()));
+        Self { signal, task }
     }
 
     /// Waits until there may be new work: a notification has arrived since the last call, or the
     /// connection was reopened and notifications may have been missed. Callers should also poll at
     /// a slow rate.
-    pub async fn heard(&self) {
-        self.work.notified().await;
+    pub async fn notified(&self) {
+        self.signal.notified().await;
     }
 }
 
-async fn hear(route: Arc<Route>, work: Arc<Notify>) {
+async fn listen_loop(connector: Arc<PrimaryConnector>, signal: Arc<Notify>) {
     loop {
-        if let Ok(link) = route.connect(0, None).await {
-            let listen = link.client.batch_execute("LISTEN rights_work");
-            if matches!(tokio::time::timeout(LIMIT, listen).await, Ok(Ok(()))) {
-                work.notify_one();
-                while !link.client.is_closed() {
-                    link.notified.notified().await;
-                    work.notify_one();
+        if let Ok(connection) = connector.connect(0, None).await {
+            let listen = connection.client.batch_execute("LISTEN rights_work");
+            if matches!(tokio::time::timeout(STATEMENT_TIMEOUT, listen).await, Ok(Ok(()))) {
+                signal.notify_one();
+                while !connection.client.is_closed() {
+                    connection.notified.notified().await;
+                    signal.notify_one();
                 }
             }
-            route.leave();
+            connector.forget_primary();
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RECONNECT_DELAY).await;
     }
 }

@@ -102,7 +102,7 @@ impl Workflow {
     /// Returns whether another user must approve such a request when a staff member submits it.
     /// Empty `regimes` means all of the workflow's.
     #[must_use]
-    pub fn requires_second_person(&self, kind: Kind, regimes: &[Regime]) -> bool {
+    pub fn requires_two_person_approval(&self, kind: Kind, regimes: &[Regime]) -> bool {
         let listed = self.second_person.contains(&match kind {
             Kind::Deletion => RequestKind::Deletion,
             Kind::Access => RequestKind::Access,
@@ -150,9 +150,9 @@ impl Workflow {
 
     /// Returns the accepted key losses, which may have left open requests unreadable.
     pub fn lost_keys(&self) -> impl Iterator<Item = LostKeys> {
-        let all = self.keys_lost_at.map(|at| (None, at));
+        let all_days = self.keys_lost_at.map(|at| (None, at));
         let days = self.lost_days.iter().map(|(day, at)| (Some(*day), *at));
-        all.into_iter()
+        all_days.into_iter()
             .chain(days)
             .map(|(day, accepted_at)| LostKeys { day, accepted_at })
     }
@@ -200,7 +200,7 @@ impl Target {
     /// The digest must be stable across releases, or every upgrade would re-execute all open
     /// requests.
     #[must_use]
-    pub fn rules(&self) -> String {
+    pub fn rules_digest(&self) -> String {
         let mut rules = self.system.rules(|store| json!(store.place()));
         // Open requests must be exported again when the list changes, or they would keep a newly withheld value.
         if !self.withhold.is_empty() {
@@ -227,28 +227,28 @@ pub fn read(path: &Path) -> anyhow::Result<Workflow> {
 mod tests {
     use super::*;
 
-    fn rules(system: &serde_json::Value) -> String {
+    fn digest_of(system: &serde_json::Value) -> String {
         let target = json!({"name": "a", "regions": ["r"], "settleSeconds": 7, "residueDays": 3, "system": system});
-        serde_json::from_value::<Target>(target).unwrap().rules()
+        serde_json::from_value::<Target>(target).unwrap().rules_digest()
     }
 
-    fn shop(hosts: &[&str], table: &str) -> String {
+    fn postgres_digest(hosts: &[&str], table: &str) -> String {
         let store = json!({"hosts": hosts, "port": 5432, "name": "shop"});
         let erase = json!([{"table": table, "where": {"id": "customerId"}}]);
-        rules(&json!({"type": "PostgreSQL", "store": store, "erase": erase}))
+        digest_of(&json!({"type": "PostgreSQL", "store": store, "erase": erase}))
     }
 
     #[test]
-    fn rules_differ_by_what_is_erased_and_where_and_by_nothing_else() {
-        let one = shop(&["shop-1.x.svc"], "orders");
-        assert_eq!(one, shop(&["shop-1.x.svc", "shop-12.x.svc"], "orders"));
-        assert_ne!(one, shop(&["shop-1.x.svc"], "parcel"));
-        assert_ne!(one, shop(&["other-1.x.svc"], "orders"));
-        let cache = |key: &str| rules(&json!({"type": "Redis", "keys": [key]}));
+    fn digest_depends_only_on_rules_and_system() {
+        let baseline = postgres_digest(&["shop-1.x.svc"], "orders");
+        assert_eq!(baseline, postgres_digest(&["shop-1.x.svc", "shop-12.x.svc"], "orders"));
+        assert_ne!(baseline, postgres_digest(&["shop-1.x.svc"], "parcel"));
+        assert_ne!(baseline, postgres_digest(&["other-1.x.svc"], "orders"));
+        let cache = |key: &str| digest_of(&json!({"type": "Redis", "keys": [key]}));
         assert_ne!(cache("s:{customerId}"), cache("t:{customerId}"));
         let photos = |bucket: &str, region: &str| {
             let prefixes = ["u/{customerId}/"];
-            rules(
+            digest_of(
                 &json!({"type": "S3", "bucket": bucket, "signingRegion": region, "prefixes": prefixes}),
             )
         };
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_is_unchanged_without_v2_features() {
+    fn file_is_unchanged_without_v2_features() {
         let workflow = workflow(&[]);
         let text = workflow.to_json().unwrap();
         assert_eq!(text, serde_json::to_string_pretty(&workflow).unwrap());
@@ -304,17 +304,17 @@ mod tests {
     }
 
     #[test]
-    fn the_digest_follows_withhold() {
-        let digest = |withhold| workflow(withhold).targets[0].rules();
+    fn digest_depends_on_withhold() {
+        let digest = |withhold| workflow(withhold).targets[0].rules_digest();
         assert_ne!(digest(&[]), digest(&["keys.key"]));
         assert_ne!(digest(&["keys.key"]), digest(&["keys.value"]));
     }
 
     /// If this digest changes, an upgrade re-executes every open request.
     #[test]
-    fn rules_are_the_same_in_every_release() {
+    fn digest_is_stable_across_releases() {
         assert_eq!(
-            shop(&["shop-1.x.svc"], "orders"),
+            postgres_digest(&["shop-1.x.svc"], "orders"),
             "823d8d98848fe4d05d118f21416a07aa"
         );
     }

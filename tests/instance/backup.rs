@@ -6,7 +6,7 @@ use std::path::Path;
 use domicile::api::privacy_data_store::InstanceRole;
 use domicile::api::store_backup::{BackupStatus, WantedBackup};
 use domicile::backup::bucket::BackupBucket;
-use domicile::backup::erased::{Erased, JournalRow, JournalBatch};
+use domicile::backup::erased::{ErasureJournalEntry, JournalRow, JournalBatch};
 use domicile::backup::layout::{self, WalObject, parse_lsn, parse_segment_name};
 use domicile::backup::log::WalIndex;
 use domicile::shared::sealing::KeyPair;
@@ -155,13 +155,13 @@ async fn a_store_comes_back_by_hand_with_commits_of_two_primaries() {
         bed.dir.path().join("restored"),
     );
     let somebody = [("mail", "a@example.org")].into_iter().collect();
-    let erased = Erased {
-        people: vec![somebody],
+    let erased = ErasureJournalEntry {
+        subjects: vec![somebody],
         rules: Vec::new(),
     };
     let row = JournalRow {
         id: Uuid::from_u128(7),
-        sealed: erased.seal(&key.public).unwrap(),
+        sealed: erased.encrypt(&key.public).unwrap(),
     };
     let rows = serde_json::to_vec(&JournalBatch { rows: vec![row] }).unwrap();
     line.put(&layout::journal_object_path(1, 1), rows).await.unwrap();

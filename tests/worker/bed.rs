@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use domicile::api::names::rights::{Role, database, role};
 use domicile::ledger::sealing::Keyring;
-use domicile::ledger::{Ledger, Waker, migrate, roles};
+use domicile::ledger::{Ledger, WorkNotifier, migrate, roles};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
@@ -322,7 +322,7 @@ pub struct Bed {
     pub volume: Option<Volume>,
     /// A ledger client with the gateway's role, for submitting requests without a gateway.
     pub filer: Ledger,
-    pub waker: Waker,
+    pub waker: WorkNotifier,
     pub keyring: Keyring,
     pub config: PathBuf,
     /// The offset up to which [`Self::new_logs`] has read each log file.
@@ -373,7 +373,7 @@ impl Bed {
         ledger.up().await;
         shop.up().await;
 
-        roles::prepare(&ledger.admin("postgres").await, WORKFLOW)
+        roles::ensure_roles_and_database(&ledger.admin("postgres").await, WORKFLOW)
             .await
             .unwrap();
         let mut client = ledger.admin(&database(WORKFLOW)).await;
@@ -496,7 +496,7 @@ impl Bed {
             "the test",
         )
         .unwrap();
-        let waker = filer.waker();
+        let waker = filer.work_notifier();
         let bed = Self {
             ledger,
             shop,
@@ -511,7 +511,7 @@ impl Bed {
             volume,
             filer,
             waker,
-            keyring: Keyring::read(&keys).unwrap(),
+            keyring: Keyring::load(&keys).unwrap(),
             config,
             read: Mutex::default(),
             dir,

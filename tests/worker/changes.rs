@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use domicile::ledger::model::{Outcome, State};
-use domicile::ledger::{Act, Changed, RequestView, StepState};
+use domicile::ledger::model::{FinalOutcome, RequestState};
+use domicile::ledger::{RequestAction, ActionOutcome, RequestView, StepState};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use uuid::Uuid;
@@ -26,7 +26,7 @@ impl Bed {
     }
 
     async fn view(&self, id: Uuid) -> RequestView {
-        self.filer.read(id).await.unwrap().unwrap()
+        self.filer.get_request(id).await.unwrap().unwrap()
     }
 
     /// Waits until the requests have ended and returns the first one.
@@ -36,7 +36,7 @@ impl Bed {
     }
 }
 
-fn outcome<'a>(view: &'a RequestView, target: &str) -> &'a Option<Outcome> {
+fn outcome<'a>(view: &'a RequestView, target: &str) -> &'a Option<FinalOutcome> {
     let step = view.steps.iter().find(|step| step.target == target);
     &step.unwrap().outcome
 }
@@ -64,7 +64,7 @@ async fn open_requests_follow_the_workflow_and_say_why_they_wait() {
         let why = |target: &str| {
             let step = view.steps.iter().find(|step| step.target == target);
             let step = step.unwrap();
-            let held_up = step.held_up.as_ref().map(|h| h.detail.clone());
+            let held_up = step.target_failure.as_ref().map(|h| h.detail.clone());
             held_up.or(step.detail.clone()).unwrap_or_default()
         };
         why("shop").contains("clients") && why("old").contains("failed to initialize the connector")
@@ -83,15 +83,15 @@ async fn open_requests_follow_the_workflow_and_say_why_they_wait() {
     )
     .await;
     let view = bed.view(id).await;
-    assert_eq!(view.state, State::Open);
+    assert_eq!(view.state, RequestState::Open);
     let left: Vec<_> = view.steps.iter().filter(|s| s.retired).collect();
     assert_eq!((left.len(), left[0].target.as_str()), (1, "old"));
     assert_ne!(left[0].state, StepState::Done);
-    let retired = bed.filer.retire("old", "switched-off", "desk").await;
+    let retired = bed.filer.retire_target("old", "switched-off", "desk").await;
     assert_eq!(retired, Ok(Some(1)));
     let view = bed.ended(&asked).await;
-    assert_eq!(view.state, State::Closed);
-    assert_eq!(outcome(&view, "old"), &Some(Outcome::Retired));
+    assert_eq!(view.state, RequestState::Closed);
+    assert_eq!(outcome(&view, "old"), &Some(FinalOutcome::Retired));
     assert!(
         outcome(&view, "cache").is_some(),
         "the added target must have a step"
@@ -154,7 +154,7 @@ async fn what_somebody_mends_is_tried_again_at_once() {
     })
     .await;
     db.batch_execute("DROP TABLE loans").await.unwrap();
-    assert_eq!(bed.ended(&asked).await.state, State::Closed);
+    assert_eq!(bed.ended(&asked).await.state, RequestState::Closed);
 }
 
 /// The Secret with the workflow's keys is lost permanently, and an administrator confirms the loss
@@ -178,12 +178,12 @@ async fn requests_that_nobody_can_read_end_by_a_persons_word() {
     })
     .await;
     // The key may still be recovered, so the request cannot be superseded by a new one yet.
-    let superseded = bed.filer.act(id, "desk", &Act::Supersede).await;
-    assert_eq!(superseded, Ok(Changed::TooLate));
-    assert_eq!(bed.view(id).await.state, State::Open);
+    let superseded = bed.filer.apply_action(id, "desk", &RequestAction::Supersede).await;
+    assert_eq!(superseded, Ok(ActionOutcome::TooLate));
+    assert_eq!(bed.view(id).await.state, RequestState::Open);
     let lost = Timestamp::now() + Duration::from_secs(1);
     bed.revise(2, &wanted, Some(lost));
-    assert_eq!(bed.ended(&asked).await.state, State::Unreadable);
+    assert_eq!(bed.ended(&asked).await.state, RequestState::Unreadable);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -206,7 +206,7 @@ async fn a_worker_keeps_only_the_contact_address_in_a_workflow_with_a_desk() {
     until("the contact address is re-encrypted", async || {
         let sql = "SELECT epoch, wrapped_key, sealed FROM ledger.contact";
         let row = ledger.query_one(sql, &[]).await.unwrap();
-        let stored = bed.keyring.open(id, row.get(0), row.get(1), row.get(2));
+        let stored = bed.keyring.decrypt_identifiers(id, row.get(0), row.get(1), row.get(2));
         stored.unwrap().iter().eq([("email", &*subjects[0].email)])
     })
     .await;
@@ -227,7 +227,7 @@ async fn a_stranger_ends_as_nobody_found_and_a_table_listed_late_is_read() {
     bed.start();
     let asked = file(&bed, &targets(&all), &asks[..1]).await;
     let view = bed.ended(&asked).await;
-    assert_eq!(view.state, State::NobodyFound);
+    assert_eq!(view.state, RequestState::NobodyFound);
     for step in &view.steps {
         assert_eq!(step.evidence.as_ref().unwrap().found(), Some(false));
     }
@@ -262,7 +262,7 @@ async fn a_stranger_ends_as_nobody_found_and_a_table_listed_late_is_read() {
     let rules = wider[0]["system"]["erase"].as_array_mut().unwrap();
     rules.push(json!({"table": "parcel", "where": {"id": "customerId"}}));
     bed.revise(3, &wider, None);
-    assert_eq!(bed.ended(&asked).await.state, State::Closed);
+    assert_eq!(bed.ended(&asked).await.state, RequestState::Closed);
     let left = db.query("SELECT FROM parcel", &[]).await.unwrap();
     assert!(left.is_empty(), "the request is closed, but a row remains");
 }

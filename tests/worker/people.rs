@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use domicile::api::rights_workflow::Regime;
-use domicile::ledger::model::{Channel, Filing, Identifiers, Kind};
+use domicile::ledger::model::{Channel, Submission, Identifiers, Kind};
 use domicile::ledger::workflow_file::Target;
-use domicile::ledger::{Filed, SealedFiling};
+use domicile::ledger::{SubmitResult, EncryptedSubmission};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
 use tokio_postgres::Client;
@@ -44,9 +44,9 @@ impl Person {
         (4, 2)
     }
 
-    pub fn filing(&self) -> Filing {
+    pub fn filing(&self) -> Submission {
         let identifiers = [("customerId", &self.id), ("email", &self.email)];
-        Filing {
+        Submission {
             id: Uuid::now_v7(),
             kind: Kind::Deletion,
             regimes: vec![Regime::EuGdpr],
@@ -55,7 +55,7 @@ impl Person {
             received_at: Timestamp::now(),
             needs_approval: false,
             idempotency_key: None,
-            reviewed: false,
+            review_if_no_match: false,
             message: None,
         }
     }
@@ -123,22 +123,22 @@ pub fn targets(value: &serde_json::Value) -> Vec<Target> {
     serde_json::from_value(value.clone()).unwrap()
 }
 
-pub fn sealed(bed: &Bed, person: &Person) -> SealedFiling {
+pub fn sealed(bed: &Bed, person: &Person) -> EncryptedSubmission {
     let filing = person.filing();
     let answer_by = filing.received_at + SignedDuration::from_hours(24 * 30);
-    bed.keyring.seal(&filing, None, answer_by).unwrap()
+    bed.keyring.encrypt_submission(&filing, None, answer_by).unwrap()
 }
 
 /// Submits erasure requests directly to the ledger, retrying until it acknowledges them. Returns
 /// the subjects by request ID.
 pub async fn file(bed: &Bed, targets: &[Target], people: &[Person]) -> BTreeMap<Uuid, Person> {
-    let filings: Vec<SealedFiling> = people.iter().map(|p| sealed(bed, p)).collect();
+    let filings: Vec<EncryptedSubmission> = people.iter().map(|p| sealed(bed, p)).collect();
     loop {
-        match bed.filer.file(&filings, targets).await {
+        match bed.filer.submit(&filings, targets).await {
             Ok(answers) => {
-                bed.waker.wake();
+                bed.waker.notify();
                 for answer in answers {
-                    assert!(!matches!(answer, Filed::Conflict(_)));
+                    assert!(!matches!(answer, SubmitResult::Conflict(_)));
                 }
                 let ids = filings.iter().map(|f| f.id);
                 return ids.zip(people.iter().cloned()).collect();

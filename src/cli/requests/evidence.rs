@@ -3,7 +3,7 @@
 //! Connectors and later releases may add keys, so every entry is shown, under a label derived from its key if it has no label of its own.
 //! Names of tables, topics and key patterns are shown unchanged.
 
-use domicile_ledger::evidence_labels::{has_fields, inline, label, sorted, unix_time};
+use domicile_ledger::evidence_labels::{has_fields, format_inline, label, sorted_fields, format_unix_time};
 use serde_json::{Map, Value};
 
 /// The keys of objects that hold a count per table, topic or key pattern.
@@ -20,7 +20,7 @@ const COUNTS: [&str; 8] = [
 
 /// Returns one line per entry. Nested entries are indented.
 pub(super) fn lines(evidence: &Map<String, Value>) -> Vec<String> {
-    sorted(evidence)
+    sorted_fields(evidence)
         .into_iter()
         .flat_map(|(key, value)| field(key, value))
         .collect()
@@ -28,7 +28,7 @@ pub(super) fn lines(evidence: &Map<String, Value>) -> Vec<String> {
 
 fn field(key: &str, value: &Value) -> Vec<String> {
     let title = label(key, value);
-    if let Some(time) = unix_time(key, value) {
+    if let Some(time) = format_unix_time(key, value) {
         return vec![format!("{title}: {time}")];
     }
     match value {
@@ -60,7 +60,7 @@ fn field(key: &str, value: &Value) -> Vec<String> {
 
 /// Renders any value under `name`.
 fn entry(name: &str, value: &Value) -> Vec<String> {
-    if let Some(text) = inline(value) {
+    if let Some(text) = format_inline(value) {
         return vec![format!("{name}: {text}")];
     }
     let members = value

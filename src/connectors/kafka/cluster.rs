@@ -28,7 +28,7 @@ use super::connection::{Access, Connection};
 use super::fault::checked;
 use super::settings::{NAMES, Settings};
 use domicile_erasure::connector::Limits;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// A connection that has been idle for this long is replaced, because brokers close idle
 /// connections after a few minutes.
@@ -76,9 +76,9 @@ pub fn named(topic: &str) -> TopicName {
 impl Cluster {
     /// Connects to the first reachable bootstrap broker. The brokers share the connect timeout
     /// equally.
-    pub async fn open(brokers: &[String], access: Access, limits: Limits) -> Result<Self, Failure> {
+    pub async fn open(brokers: &[String], access: Access, limits: Limits) -> Result<Self, TargetError> {
         let count = u32::try_from(brokers.len()).unwrap_or(u32::MAX).max(1);
-        let mut failure = Failure::new(Reason::Unreachable, "the Kafka target lists no brokers");
+        let mut failure = TargetError::new(FailureReason::Unreachable, "the Kafka target lists no brokers");
         for broker in brokers {
             match Connection::open(broker, &access, &limits, limits.connect / count).await {
                 Ok(first) => {
@@ -90,7 +90,7 @@ impl Cluster {
                         leaders: BTreeMap::new(),
                     });
                 }
-                Err(e) if e.reason == Reason::Unreachable => failure = e,
+                Err(e) if e.reason == FailureReason::Unreachable => failure = e,
                 // The other brokers would return the same error, and each would count another
                 // failed attempt.
                 Err(e) => return Err(e),
@@ -104,12 +104,12 @@ impl Cluster {
     }
 
     /// Checks that the bootstrap broker still responds.
-    pub async fn greet(&mut self) -> Result<(), Failure> {
+    pub async fn greet(&mut self) -> Result<(), TargetError> {
         self.first.learn_versions().await
     }
 
     /// Returns a connection to the broker with this ID, reusing the cached one if possible.
-    pub async fn broker(&mut self, id: i32) -> Result<&mut Connection, Failure> {
+    pub async fn broker(&mut self, id: i32) -> Result<&mut Connection, TargetError> {
         let kept = self.leaders.remove(&id);
         let kept = kept.filter(|(c, used)| c.is_whole() && used.elapsed() < IDLE);
         let connection = match kept {
@@ -118,17 +118,17 @@ impl Cluster {
                 let address = self.addresses.get(&id).ok_or_else(|| {
                     let words =
                         format!("the Kafka cluster metadata has no address for broker {id}");
-                    Failure::new(Reason::Unreachable, words)
+                    TargetError::new(FailureReason::Unreachable, words)
                 })?;
                 let limits = &self.limits;
                 let opening = Connection::open(address, &self.access, limits, limits.connect);
                 opening.await.map_err(|e| match e.reason {
-                    Reason::Unreachable => {
+                    FailureReason::Unreachable => {
                         let words = format!(
                             "{}; this address comes from the broker's advertised.listeners",
                             e.detail
                         );
-                        Failure::new(e.reason, words)
+                        TargetError::new(e.reason, words)
                     }
                     _ => e,
                 })?
@@ -140,7 +140,7 @@ impl Cluster {
 
     /// Fetches the metadata and configuration of the named topics, in the order given, and
     /// refreshes the broker addresses.
-    pub async fn topics(&mut self, names: &[&str]) -> Result<Vec<Topic>, Failure> {
+    pub async fn topics(&mut self, names: &[&str]) -> Result<Vec<Topic>, TargetError> {
         let topics = names.iter();
         let topics =
             topics.map(|name| MetadataRequestTopic::default().with_name(Some(named(name))));
@@ -178,7 +178,7 @@ impl Cluster {
         Ok(topics)
     }
 
-    async fn settings(&mut self, names: &[&str]) -> Result<BTreeMap<String, Settings>, Failure> {
+    async fn settings(&mut self, names: &[&str]) -> Result<BTreeMap<String, Settings>, TargetError> {
         let keys = NAMES.map(StrBytes::from_static_str).to_vec();
         let resources = names.iter().map(|name| {
             DescribeConfigsResource::default()
@@ -208,7 +208,7 @@ impl Cluster {
         &mut self,
         topic: &Topic,
         keys: &BTreeMap<usize, BTreeSet<Bytes>>,
-    ) -> Result<BTreeMap<usize, Failure>, Failure> {
+    ) -> Result<BTreeMap<usize, TargetError>, TargetError> {
         let mut failed = BTreeMap::new();
         let leaders: BTreeSet<i32> = keys
             .keys()
@@ -237,9 +237,9 @@ impl Cluster {
         &mut self,
         topic: &Topic,
         leader: i32,
-        batches: Vec<(usize, Result<Bytes, Failure>)>,
-        failed: &mut BTreeMap<usize, Failure>,
-    ) -> Result<(), Failure> {
+        batches: Vec<(usize, Result<Bytes, TargetError>)>,
+        failed: &mut BTreeMap<usize, TargetError>,
+    ) -> Result<(), TargetError> {
         let mut partitions = Vec::with_capacity(batches.len());
         for (partition, batch) in batches {
             let data = PartitionProduceData::default()
@@ -268,7 +268,7 @@ impl Cluster {
             }
         }
         if answered != expected {
-            return Err(unmentioned(&topic.name).perhaps_done());
+            return Err(unmentioned(&topic.name).mark_maybe_applied());
         }
         Ok(())
     }
@@ -279,7 +279,7 @@ impl Topic {
         name: &str,
         found: &MetadataResponseTopic,
         settings: Settings,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, TargetError> {
         let mut partitions: Vec<_> = found.partitions.iter().collect();
         partitions.sort_by_key(|partition| partition.partition_index);
         let gap = (0..)
@@ -304,13 +304,13 @@ impl Topic {
     }
 }
 
-fn unmentioned(topic: &str) -> Failure {
+fn unmentioned(topic: &str) -> TargetError {
     let words = format!("the Kafka broker's response omits topic {topic} or one of its partitions");
-    Failure::new(Reason::Protocol, words)
+    TargetError::new(FailureReason::Protocol, words)
 }
 
 /// Encodes a record batch with one tombstone per key.
-fn tombstones(keys: &[&Bytes]) -> Result<Bytes, Failure> {
+fn tombstones(keys: &[&Bytes]) -> Result<Bytes, TargetError> {
     let now = Timestamp::now().as_millisecond();
     let records = keys.iter().zip(0_i32..).map(|(key, number)| Record {
         transactional: false,
@@ -337,8 +337,8 @@ fn tombstones(keys: &[&Bytes]) -> Result<Bytes, Failure> {
     let mut batch = BytesMut::new();
     let encoded = RecordBatchEncoder::encode(&mut batch, &records, &options);
     encoded.map_err(|_| {
-        Failure::new(
-            Reason::Identifier,
+        TargetError::new(
+            FailureReason::Identifier,
             "failed to encode a Kafka tombstone: the record key is too long",
         )
     })?;

@@ -21,7 +21,7 @@ use tokio_rustls::TlsConnector;
 use super::login::{Login, log_in};
 use domicile_buckets::tls::{CA_FROM, tls_failure};
 use domicile_erasure::connector::Limits;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Maximum size of a response. A fetch response contains at least one whole record batch, even if
 /// that exceeds the requested size.
@@ -57,7 +57,7 @@ impl Connection {
         access: &Access,
         limits: &Limits,
         within: Duration,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, TargetError> {
         let opening = Box::pin(Self::connect(address, access, limits));
         let opened = tokio::time::timeout(within, opening).await;
         opened.unwrap_or_else(|_| {
@@ -65,14 +65,14 @@ impl Connection {
                 "timed out after {:.1}s connecting to Kafka broker {address}",
                 within.as_secs_f32()
             );
-            Err(Failure::new(Reason::Unreachable, words))
+            Err(TargetError::new(FailureReason::Unreachable, words))
         })
     }
 
-    async fn connect(address: &str, access: &Access, limits: &Limits) -> Result<Self, Failure> {
+    async fn connect(address: &str, access: &Access, limits: &Limits) -> Result<Self, TargetError> {
         let unreachable = |_| {
             let words = format!("failed to connect to Kafka broker {address}");
-            Failure::new(Reason::Unreachable, words)
+            TargetError::new(FailureReason::Unreachable, words)
         };
         let tcp = TcpStream::connect(address).await.map_err(unreachable)?;
         tcp.set_nodelay(true).map_err(unreachable)?;
@@ -83,7 +83,7 @@ impl Connection {
                 let host = host.trim_matches(['[', ']']).to_owned();
                 let name = ServerName::try_from(host).map_err(|_| {
                     let words = format!("failed to connect to Kafka broker {address}: the host is not a valid TLS server name");
-                    Failure::new(Reason::Credentials, words)
+                    TargetError::new(FailureReason::Credentials, words)
                 })?;
                 let connecting = TlsConnector::from(config.clone()).connect(name, tcp);
                 let connected = connecting.await;
@@ -109,7 +109,7 @@ impl Connection {
 
     /// Fetches the broker's supported API versions. Every broker accepts this request, even before
     /// authentication.
-    pub async fn learn_versions(&mut self) -> Result<(), Failure> {
+    pub async fn learn_versions(&mut self) -> Result<(), TargetError> {
         let question = ApiVersionsRequest::default();
         let answer: ApiVersionsResponse = self.exchange(ApiKey::ApiVersions, &question, 0).await?;
         let versions = answer.api_keys.iter();
@@ -124,7 +124,7 @@ impl Connection {
     }
 
     /// Returns the newest version of an API in `oldest..=newest` that the broker supports.
-    pub fn version(&self, question: ApiKey, (oldest, newest): (i16, i16)) -> Result<i16, Failure> {
+    pub fn version(&self, question: ApiKey, (oldest, newest): (i16, i16)) -> Result<i16, TargetError> {
         let understood = self.versions.get(&(question as i16));
         understood
             .map(|(least, most)| (oldest.max(*least), newest.min(*most)))
@@ -133,7 +133,7 @@ impl Connection {
             .ok_or_else(|| {
                 let words =
                     format!("the Kafka broker supports no compatible version of the {question:?} API; Kafka 2.1 or later is required");
-                Failure::new(Reason::Protocol, words)
+                TargetError::new(FailureReason::Protocol, words)
             })
     }
 
@@ -144,7 +144,7 @@ impl Connection {
         question: ApiKey,
         of: &(impl Encodable + HeaderVersion),
         versions: (i16, i16),
-    ) -> Result<A, Failure> {
+    ) -> Result<A, TargetError> {
         let version = self.version(question, versions)?;
         self.exchange(question, of, version).await
     }
@@ -154,7 +154,7 @@ impl Connection {
         question: ApiKey,
         of: &Q,
         version: i16,
-    ) -> Result<A, Failure> {
+    ) -> Result<A, TargetError> {
         self.asked = self.asked.wrapping_add(1);
         let header = RequestHeader::default()
             .with_request_api_key(question as i16)
@@ -170,7 +170,7 @@ impl Connection {
         let length = i32::try_from(frame.len().saturating_sub(4));
         let (Ok(()), Ok(length)) = (written, length) else {
             let words = format!("failed to encode the {question:?} request for the Kafka broker");
-            return Err(Failure::new(Reason::Protocol, words));
+            return Err(TargetError::new(FailureReason::Protocol, words));
         };
         if let Some(place) = frame.first_chunk_mut() {
             *place = length.to_be_bytes();
@@ -183,11 +183,11 @@ impl Connection {
                 "timed out after {}s waiting for a response from a Kafka broker",
                 self.answer.as_secs_f32()
             );
-            Err(Failure::new(Reason::Timeout, words).perhaps_done())
+            Err(TargetError::new(FailureReason::Timeout, words).mark_maybe_applied())
         })?;
         let strange = || {
             let words = "invalid response from a Kafka broker: it is not in the Kafka protocol or does not match the request";
-            Failure::new(Reason::Protocol, words).perhaps_done()
+            TargetError::new(FailureReason::Protocol, words).mark_maybe_applied()
         };
         let header = ResponseHeader::decode(&mut answer, A::header_version(version));
         if header.map_err(|_| strange())?.correlation_id != self.asked {
@@ -198,10 +198,10 @@ impl Connection {
         Ok(answer)
     }
 
-    async fn send(&mut self, frame: &[u8]) -> Result<Bytes, Failure> {
+    async fn send(&mut self, frame: &[u8]) -> Result<Bytes, TargetError> {
         let broken = |_| {
             let words = "lost the connection to a Kafka broker";
-            Failure::new(Reason::Unreachable, words).perhaps_done()
+            TargetError::new(FailureReason::Unreachable, words).mark_maybe_applied()
         };
         self.stream.write_all(frame).await.map_err(broken)?;
         self.stream.flush().await.map_err(broken)?;
@@ -210,12 +210,12 @@ impl Connection {
         // The start of a TLS alert record, with which a TLS listener responds to plaintext.
         if let [21, 3, ..] = length {
             let words = "the Kafka broker requires TLS on this port; set caFrom to the CA certificate of the brokers";
-            return Err(Failure::new(Reason::Credentials, words));
+            return Err(TargetError::new(FailureReason::Credentials, words));
         }
         let length = usize::try_from(i32::from_be_bytes(length)).unwrap_or(usize::MAX);
         if length > MOST_BYTES {
             let words = "invalid response from a Kafka broker: it is not in the Kafka protocol or exceeds 64 MiB";
-            return Err(Failure::new(Reason::Protocol, words).perhaps_done());
+            return Err(TargetError::new(FailureReason::Protocol, words).mark_maybe_applied());
         }
         let mut answer = vec![0; length];
         self.stream.read_exact(&mut answer).await.map_err(broken)?;

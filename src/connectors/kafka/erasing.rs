@@ -19,7 +19,7 @@ use super::cluster::{Cluster, Topic};
 use super::reading::{Lasts, look};
 use super::{Kafka, Person, keep, keys_of};
 use domicile_erasure::connector::{Answer, Presence, Subject, residue_or_assumed};
-use domicile_ledger::failure::Failure;
+use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::Evidence;
 
 /// Evidence keys, each mapping topic names to a value: the number of tombstones written, and the
@@ -32,7 +32,7 @@ struct Done {
     /// The keys for which tombstones were sent, by partition.
     buried: BTreeMap<usize, BTreeSet<Bytes>>,
     /// The errors of the partitions whose write failed.
-    failed: BTreeMap<usize, Failure>,
+    failed: BTreeMap<usize, TargetError>,
     /// The end offset of each partition before the tombstones were written.
     ends: Vec<i64>,
     /// Whether the scan completed. If so, a key without a tombstone had no live record.
@@ -43,7 +43,7 @@ impl Kafka {
     pub(super) async fn erase_all(
         &self,
         subjects: &[Subject<'_>],
-    ) -> Result<Answer<Evidence>, Failure> {
+    ) -> Result<Answer<Evidence>, TargetError> {
         let (mut cluster, topics) = self.open(&self.eraser).await?;
         let people = self.people(subjects);
         let begun = Instant::now();
@@ -73,7 +73,7 @@ impl Kafka {
         person: &[BTreeSet<Bytes>],
         topics: &[Topic],
         done: &[Option<Done>],
-    ) -> Result<Evidence, Failure> {
+    ) -> Result<Evidence, TargetError> {
         let (mut tombstones, mut after) = (Map::new(), Map::new());
         let (mut any, mut looked) = (false, true);
         for ((topic, done), keys) in topics.iter().zip(done).zip(person) {
@@ -86,7 +86,7 @@ impl Kafka {
             for (partition, buried) in &done.buried {
                 let own = keys.intersection(buried).count();
                 if let Some(failure) = done.failed.get(partition).filter(|_| own > 0) {
-                    return Err(failure.clone().perhaps_done());
+                    return Err(failure.clone().mark_maybe_applied());
                 }
                 count += own;
             }
@@ -108,7 +108,7 @@ impl Kafka {
         &self,
         subjects: &[Subject<'_>],
         erased: &[Evidence],
-    ) -> Result<Answer<Presence>, Failure> {
+    ) -> Result<Answer<Presence>, TargetError> {
         let (mut cluster, topics) = self.open(&self.prober).await?;
         let people = self.people(subjects);
         let mut there = vec![false; people.len()];
@@ -206,7 +206,7 @@ async fn erase_from(
     topic: &Topic,
     keys: HashSet<Bytes>,
     within: Duration,
-) -> Result<Done, Failure> {
+) -> Result<Done, TargetError> {
     let (lasts, ends) = look(cluster, topic, &keys, &[], Some(within)).await?;
     let looked = lasts.is_some();
     let buried = match lasts {
@@ -226,7 +226,7 @@ async fn erase_from(
     };
     let failed = cluster.bury(topic, &buried).await;
     Ok(Done {
-        failed: failed.map_err(Failure::perhaps_done)?,
+        failed: failed.map_err(TargetError::mark_maybe_applied)?,
         buried,
         ends,
         looked,

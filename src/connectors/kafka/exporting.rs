@@ -16,7 +16,7 @@ use super::{Kafka, keep};
 use domicile_erasure::connector::Subject;
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::plain::{PIECE, content, text_or_bytes};
-use domicile_ledger::failure::Failure;
+use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::Evidence;
 
 impl Kafka {
@@ -25,7 +25,7 @@ impl Kafka {
         &self,
         subject: Subject<'_>,
         to: &mut dyn ExportWriter,
-    ) -> Result<Evidence, Failure> {
+    ) -> Result<Evidence, TargetError> {
         let rules = self.rules.iter();
         let keys: Result<Vec<_>, _> = rules.map(|rule| rule.of(subject.identifiers)).collect();
         let keys = keys?;
@@ -63,7 +63,7 @@ async fn hand_on(
     topic: &Topic,
     keys: &HashSet<Bytes>,
     to: &mut dyn ExportWriter,
-) -> Result<u64, Failure> {
+) -> Result<u64, TargetError> {
     let (lasts, _) = look(cluster, topic, keys, &[], None).await?;
     let lasts = lasts.unwrap_or_default();
     let mut count = 0;

@@ -4,32 +4,32 @@
 
 use kafka_protocol::ResponseError;
 
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Converts the error code in a response about `topic` to a result.
-pub fn checked(code: i16, topic: &str) -> Result<(), Failure> {
+pub fn checked(code: i16, topic: &str) -> Result<(), TargetError> {
     match ResponseError::try_from_code(code) {
         None => Ok(()),
         Some(error) => Err(failure(error, topic)),
     }
 }
 
-fn failure(error: ResponseError, topic: &str) -> Failure {
+fn failure(error: ResponseError, topic: &str) -> TargetError {
     let (reason, words) = match error {
         ResponseError::UnknownTopicOrPartition | ResponseError::InvalidTopicException => (
-            Reason::Missing,
+            FailureReason::Missing,
             format!(
                 "Kafka topic {topic} does not exist; create it or correct the topic name in the workflow"
             ),
         ),
         ResponseError::TopicAuthorizationFailed | ResponseError::ClusterAuthorizationFailed => (
-            Reason::Refused,
+            FailureReason::Refused,
             format!(
                 "the Kafka user is not authorized for this operation on topic {topic}; grant the ACLs listed in docs/targets/kafka.md"
             ),
         ),
         ResponseError::NotEnoughReplicas => (
-            Reason::Unreachable,
+            FailureReason::Unreachable,
             format!(
                 "failed to write to Kafka topic {topic}: it has fewer in-sync replicas than min.insync.replicas"
             ),
@@ -38,10 +38,10 @@ fn failure(error: ResponseError, topic: &str) -> Failure {
             let words = format!(
                 "the replicas of Kafka topic {topic} did not acknowledge the write in time"
             );
-            return Failure::new(Reason::Timeout, words).perhaps_done();
+            return TargetError::new(FailureReason::Timeout, words).mark_maybe_applied();
         }
         ResponseError::KafkaStorageError | ResponseError::LogDirNotFound => (
-            Reason::Unreachable,
+            FailureReason::Unreachable,
             format!("a log directory that holds Kafka topic {topic} has failed or is read-only"),
         ),
         ResponseError::LeaderNotAvailable
@@ -52,43 +52,43 @@ fn failure(error: ResponseError, topic: &str) -> Failure {
         | ResponseError::UnknownLeaderEpoch
         | ResponseError::OffsetNotAvailable
         | ResponseError::UnknownTopicId => (
-            Reason::Unreachable,
+            FailureReason::Unreachable,
             format!(
                 "a partition of Kafka topic {topic} has no leader, or its leader has just changed"
             ),
         ),
         ResponseError::OffsetOutOfRange => (
-            Reason::Unreachable,
+            FailureReason::Unreachable,
             format!(
                 "records were removed from Kafka topic {topic} while it was being read (offset out of range)"
             ),
         ),
         ResponseError::MessageTooLarge | ResponseError::RecordListTooLarge => (
-            Reason::Refused,
+            FailureReason::Refused,
             format!(
                 "failed to write tombstones to Kafka topic {topic}: the record batch exceeds max.message.bytes"
             ),
         ),
         ResponseError::UnknownServerError => (
-            Reason::Unreachable,
+            FailureReason::Unreachable,
             format!(
                 "a Kafka broker returned an unknown server error for topic {topic}; check the broker's logs"
             ),
         ),
         ResponseError::ThrottlingQuotaExceeded => (
-            Reason::Unreachable,
+            FailureReason::Unreachable,
             "the Kafka broker is throttling the worker because a quota is exceeded".into(),
         ),
         other if other.is_retriable() => (
-            Reason::Unreachable,
+            FailureReason::Unreachable,
             format!("the Kafka broker returned a retriable error for topic {topic}: {other:?}"),
         ),
         other => (
-            Reason::Refused,
+            FailureReason::Refused,
             format!("the Kafka broker rejected an operation on topic {topic} with error {other:?}"),
         ),
     };
-    Failure::new(reason, words)
+    TargetError::new(reason, words)
 }
 
 #[cfg(test)]
@@ -101,7 +101,7 @@ mod tests {
         for code in (-1..0).chain(1..200) {
             assert!(checked(code, "a").is_err(), "{code}");
         }
-        assert_eq!(checked(3, "a").unwrap_err().reason, Reason::Missing);
-        assert!(checked(20, "a").unwrap_err().perhaps_done);
+        assert_eq!(checked(3, "a").unwrap_err().reason, FailureReason::Missing);
+        assert!(checked(20, "a").unwrap_err().maybe_applied);
     }
 }

@@ -18,7 +18,7 @@ use ring::{digest, hmac, pbkdf2};
 
 use super::connection::Connection;
 use domicile_api::rights_targets::SaslMechanism;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Upper limit on the iteration count that a broker may request. It is above any real
 /// configuration, and bounds the worker's CPU time.
@@ -62,7 +62,7 @@ fn sha512() -> Scram {
 }
 
 /// Performs the SASL handshake and authentication on a new connection.
-pub async fn log_in(connection: &mut Connection, login: &Login) -> Result<(), Failure> {
+pub async fn log_in(connection: &mut Connection, login: &Login) -> Result<(), TargetError> {
     let (name, scram) = match login.mechanism {
         SaslMechanism::Plain => ("PLAIN", None),
         SaslMechanism::ScramSha256 => ("SCRAM-SHA-256", Some(sha256())),
@@ -76,7 +76,7 @@ pub async fn log_in(connection: &mut Connection, login: &Login) -> Result<(), Fa
         let words = format!(
             "the Kafka broker does not accept the SASL mechanism {name}; correct sasl.mechanism"
         );
-        return Err(Failure::new(Reason::Credentials, words));
+        return Err(TargetError::new(FailureReason::Credentials, words));
     }
     let Some(scram) = scram else {
         let words = format!("\0{}\0{}", login.username, login.password);
@@ -94,17 +94,17 @@ pub async fn log_in(connection: &mut Connection, login: &Login) -> Result<(), Fa
     if signature.as_deref() != Some(expected.as_ref()) {
         let words = "SCRAM authentication failed: the Kafka broker's server signature does not match the password; check the broker \
             address and the password";
-        return Err(Failure::new(Reason::Credentials, words));
+        return Err(TargetError::new(FailureReason::Credentials, words));
     }
     Ok(())
 }
 
-fn strange() -> Failure {
+fn strange() -> TargetError {
     let words = "failed to parse the Kafka broker's SASL response";
-    Failure::new(Reason::Protocol, words)
+    TargetError::new(FailureReason::Protocol, words)
 }
 
-async fn say(connection: &mut Connection, words: String) -> Result<String, Failure> {
+async fn say(connection: &mut Connection, words: String) -> Result<String, TargetError> {
     let question = SaslAuthenticateRequest::default().with_auth_bytes(words.into());
     let answer: SaslAuthenticateResponse = connection
         .ask(ApiKey::SaslAuthenticate, &question, (0, 2))
@@ -112,7 +112,7 @@ async fn say(connection: &mut Connection, words: String) -> Result<String, Failu
     if answer.error_code.is_err() {
         let words =
             "SASL authentication failed: the Kafka broker rejected the username or password";
-        return Err(Failure::new(Reason::Credentials, words));
+        return Err(TargetError::new(FailureReason::Credentials, words));
     }
     String::from_utf8(answer.auth_bytes.into()).map_err(|_| strange())
 }

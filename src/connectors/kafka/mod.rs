@@ -36,7 +36,7 @@ use domicile_erasure::connector::{
 };
 use domicile_erasure::credentials::secret;
 use domicile_erasure::export::ExportWriter;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::{KafkaCluster, Target};
 use domicile_shared::postgres::client_config;
@@ -56,7 +56,7 @@ pub struct Kafka {
 }
 
 /// A data subject's possible record keys for each rule, or the error that prevented building them.
-type Person = Result<Vec<BTreeSet<Bytes>>, Failure>;
+type Person = Result<Vec<BTreeSet<Bytes>>, TargetError>;
 
 impl Kafka {
     /// Creates the connector without connecting. Fails if a key template is invalid.
@@ -81,12 +81,12 @@ impl Kafka {
     }
 
     /// Builds the TLS and SASL settings from the current credential files.
-    fn access(&self) -> Result<Access, Failure> {
+    fn access(&self) -> Result<Access, TargetError> {
         let read = |file| secret(&self.credentials, file);
         let tls = if self.tls {
             let authority = read(files::CA)?;
             let config = client_config(Some(authority.as_bytes()), None)
-                .map_err(|what| Failure::new(Reason::Credentials, what))?;
+                .map_err(|what| TargetError::new(FailureReason::Credentials, what))?;
             Some(Arc::new(config))
         } else {
             None
@@ -104,13 +104,13 @@ impl Kafka {
 
     /// Takes the cached client out of `slot` if it still works, or else connects. The caller
     /// returns it with `release_client`.
-    async fn cluster(&self, slot: &Mutex<Option<Cluster>>) -> Result<Cluster, Failure> {
+    async fn cluster(&self, slot: &Mutex<Option<Cluster>>) -> Result<Cluster, TargetError> {
         let kept = slot.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(mut cluster) = kept.filter(Cluster::is_whole) {
             match cluster.greet().await {
                 Ok(()) => return Ok(cluster),
                 // The broker may have restarted since the last use.
-                Err(e) if e.reason == Reason::Unreachable => {}
+                Err(e) if e.reason == FailureReason::Unreachable => {}
                 Err(e) => return Err(e),
             }
         }
@@ -119,7 +119,7 @@ impl Kafka {
 
     /// Acquires a client, fetches the metadata of every rule's topic, and checks that each topic
     /// supports its rule.
-    async fn open(&self, slot: &Mutex<Option<Cluster>>) -> Result<(Cluster, Vec<Topic>), Failure> {
+    async fn open(&self, slot: &Mutex<Option<Cluster>>) -> Result<(Cluster, Vec<Topic>), TargetError> {
         let mut cluster = self.cluster(slot).await?;
         let names: Vec<&str> = self.rules.iter().map(|rule| rule.topic.as_str()).collect();
         let topics = cluster.topics(&names).await?;
@@ -140,8 +140,8 @@ impl Kafka {
     /// Applies the timeout for a whole operation.
     async fn in_time<T>(
         &self,
-        work: impl Future<Output = Result<T, Failure>> + Send,
-    ) -> Result<T, Failure> {
+        work: impl Future<Output = Result<T, TargetError>> + Send,
+    ) -> Result<T, TargetError> {
         let limit = self.limits.whole;
         let done = tokio::time::timeout(limit, Box::pin(work)).await;
         done.unwrap_or_else(|_| {
@@ -149,7 +149,7 @@ impl Kafka {
                 "timed out after {}s reading the Kafka topics",
                 limit.as_secs()
             );
-            Err(Failure::new(Reason::Timeout, words).perhaps_done())
+            Err(TargetError::new(FailureReason::Timeout, words).mark_maybe_applied())
         })
     }
 }
@@ -166,7 +166,7 @@ fn keys_of(people: &[Person], rule: usize) -> HashSet<Bytes> {
 }
 
 /// Checks that the topic's cleanup policy supports the rule's erasure method.
-fn fits(rule: &Rule, topic: &Topic) -> Result<(), Failure> {
+fn fits(rule: &Rule, topic: &Topic) -> Result<(), TargetError> {
     let (name, settings) = (&topic.name, &topic.settings);
     let words = if rule.only_expires() {
         if settings.expires().is_some() {
@@ -177,7 +177,7 @@ fn fits(rule: &Rule, topic: &Topic) -> Result<(), Failure> {
                 "Kafka topic {name} is compacted (cleanup.policy), so its records can outlive retention.ms. Use erasedBy: Tombstone, \
                  or set cleanup.policy to delete only"
             );
-            return Err(Failure::new(Reason::Refused, words));
+            return Err(TargetError::new(FailureReason::Refused, words));
         }
         format!(
             "Kafka topic {name} retains records indefinitely, so erasedBy: Retention would never remove them. Set \
@@ -192,14 +192,14 @@ fn fits(rule: &Rule, topic: &Topic) -> Result<(), Failure> {
              use erasedBy: Retention"
         )
     };
-    Err(Failure::new(Reason::Refused, words))
+    Err(TargetError::new(FailureReason::Refused, words))
 }
 
 impl Connector for Kafka {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Answer<Evidence>, Failure>> {
+    ) -> BoxFuture<'a, Result<Answer<Evidence>, TargetError>> {
         self.in_time(self.erase_all(subjects)).boxed()
     }
 
@@ -207,7 +207,7 @@ impl Connector for Kafka {
         &'a self,
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
-    ) -> BoxFuture<'a, Result<Answer<Presence>, Failure>> {
+    ) -> BoxFuture<'a, Result<Answer<Presence>, TargetError>> {
         self.in_time(self.probe_all(subjects, erased)).boxed()
     }
 
@@ -215,11 +215,11 @@ impl Connector for Kafka {
         &'a self,
         subject: Subject<'a>,
         to: &'a mut dyn ExportWriter,
-    ) -> BoxFuture<'a, Result<Evidence, Failure>> {
+    ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
         self.in_time(self.export_all(subject, to)).boxed()
     }
 
-    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, Failure>> {
+    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
         self.in_time(self.look_at_rules()).boxed()
     }
 

@@ -19,7 +19,7 @@ use kafka_protocol::records::{Record, RecordBatchDecoder};
 
 use super::cluster::{Cluster, Topic, named};
 use super::fault::checked;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Fetch size limits, per request and per partition.
 const MOST_BYTES: i32 = 4 << 20;
@@ -114,7 +114,7 @@ impl<'t> Reading<'t> {
         cluster: &mut Cluster,
         topic: &'t Topic,
         from: &[i64],
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, TargetError> {
         let ends = offsets(cluster, topic, END).await?;
         let mut at = offsets(cluster, topic, BEGIN).await?;
         for ((at, end), from) in at.iter_mut().zip(&ends).zip(from) {
@@ -139,7 +139,7 @@ impl<'t> Reading<'t> {
     pub async fn next(
         &mut self,
         cluster: &mut Cluster,
-    ) -> Result<Option<Vec<(usize, Record)>>, Failure> {
+    ) -> Result<Option<Vec<(usize, Record)>>, TargetError> {
         let leaders = self.topic.leaders.iter().copied().enumerate();
         let open: Vec<_> = leaders.filter(|(p, _)| self.is_open(*p)).collect();
         let Some((_, leader)) = open.first().copied() else {
@@ -175,7 +175,7 @@ impl<'t> Reading<'t> {
                 reached",
                 self.topic.name
             );
-            return Err(Failure::new(Reason::Timeout, words));
+            return Err(TargetError::new(FailureReason::Timeout, words));
         }
         Ok(Some(records))
     }
@@ -184,7 +184,7 @@ impl<'t> Reading<'t> {
         &mut self,
         partition: PartitionData,
         records: &mut Vec<(usize, Record)>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), TargetError> {
         checked(partition.error_code, &self.topic.name)?;
         let number = usize::try_from(partition.partition_index).unwrap_or(usize::MAX);
         let mut bytes = partition.records.unwrap_or_default();
@@ -197,7 +197,7 @@ impl<'t> Reading<'t> {
                     "failed to decode records of Kafka topic {}: they are corrupt or use a message format older than Kafka 0.11",
                     self.topic.name
                 );
-                Failure::new(Reason::Refused, words)
+                TargetError::new(FailureReason::Refused, words)
             })?;
             // A batch can also contain records from before the requested offset.
             let own = decoded.records.into_iter();
@@ -222,7 +222,7 @@ fn batch(bytes: &mut Bytes) -> Option<(i64, Bytes)> {
 }
 
 /// Returns each partition's offset for a ListOffsets `timestamp`.
-async fn offsets(cluster: &mut Cluster, topic: &Topic, which: i64) -> Result<Vec<i64>, Failure> {
+async fn offsets(cluster: &mut Cluster, topic: &Topic, which: i64) -> Result<Vec<i64>, TargetError> {
     let mut by_leader: BTreeMap<i32, Vec<ListOffsetsPartition>> = BTreeMap::new();
     for (leader, partition) in topic.leaders.iter().zip(0..) {
         let question = ListOffsetsPartition::default()
@@ -254,7 +254,7 @@ async fn offsets(cluster: &mut Cluster, topic: &Topic, which: i64) -> Result<Vec
             "the Kafka brokers did not return offsets for every partition of topic {}",
             topic.name
         );
-        Failure::new(Reason::Protocol, words)
+        TargetError::new(FailureReason::Protocol, words)
     })
 }
 
@@ -263,7 +263,7 @@ pub async fn quiet(
     cluster: &mut Cluster,
     topic: &Topic,
     than: Duration,
-) -> Result<Vec<usize>, Failure> {
+) -> Result<Vec<usize>, TargetError> {
     let than = SignedDuration::try_from(than).unwrap_or(SignedDuration::MAX);
     let since = Timestamp::now().checked_sub(than);
     let since = since.map_or(0, |since| since.as_millisecond().max(0));
@@ -286,7 +286,7 @@ pub async fn look(
     keys: &HashSet<Bytes>,
     from: &[i64],
     within: Option<Duration>,
-) -> Result<(Option<Lasts>, Vec<i64>), Failure> {
+) -> Result<(Option<Lasts>, Vec<i64>), TargetError> {
     let begun = Instant::now();
     let mut seen = Seen::default();
     let mut reading = Reading::begin(cluster, topic, from).await?;

@@ -7,13 +7,13 @@ use super::topics::Rule;
 use super::{Kafka, fits, keep};
 use crate::legacy_text;
 use domicile_erasure::connector::ASSUMED_DAYS;
-use domicile_ledger::failure::{Failure, Reason};
-use domicile_ledger::model::{Finding, Weight};
+use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::model::{Finding, Severity};
 
 impl Kafka {
     /// Checks each topic separately, so that a missing or forbidden topic does not hide the
     /// findings of the others.
-    pub(super) async fn look_at_rules(&self) -> Result<Vec<Finding>, Failure> {
+    pub(super) async fn look_at_rules(&self) -> Result<Vec<Finding>, TargetError> {
         let mut cluster = self.cluster(&self.prober).await?;
         let mut findings = Vec::new();
         for rule in &self.rules {
@@ -25,8 +25,8 @@ impl Kafka {
                         findings.extend(look_for_quiet(&mut cluster, topic).await?);
                     }
                 }
-                Err(e) if matches!(e.reason, Reason::Missing | Reason::Refused) => {
-                    findings.push(Finding::new(Weight::Fails, e.detail));
+                Err(e) if matches!(e.reason, FailureReason::Missing | FailureReason::Refused) => {
+                    findings.push(Finding::new(Severity::Blocking, e.detail));
                 }
                 Err(failure) => return Err(failure),
             }
@@ -37,7 +37,7 @@ impl Kafka {
 }
 
 /// Reports idle partitions, which Kafka does not compact.
-async fn look_for_quiet(cluster: &mut Cluster, topic: &Topic) -> Result<Option<Finding>, Failure> {
+async fn look_for_quiet(cluster: &mut Cluster, topic: &Topic) -> Result<Option<Finding>, TargetError> {
     let quiet = quiet(cluster, topic, topic.settings.quiet_after()).await?;
     let hours = topic.settings.quiet_after().as_secs() / 3600;
     Ok((!quiet.is_empty()).then(|| {
@@ -48,7 +48,7 @@ async fn look_for_quiet(cluster: &mut Cluster, topic: &Topic) -> Result<Option<F
             quiet.join(", "),
             topic.name
         );
-        Finding::new(Weight::Advice, words)
+        Finding::new(Severity::Advice, words)
     }))
 }
 
@@ -62,8 +62,8 @@ fn of_topics(rule: &Rule, topics: &[Topic]) -> Vec<Finding> {
                  records. Set unclean.leader.election.enable to false"
             );
             let about = format!("{name}:unclean.leader.election.enable");
-            let finding = Finding::new(Weight::LeavesOut, words).about(about);
-            findings.push(finding.legacy_detail(legacy_text::unclean_leader_election(name)));
+            let finding = Finding::new(Severity::Omission, words).with_object(about);
+            findings.push(finding.with_legacy_detail(legacy_text::unclean_leader_election(name)));
         }
         if topic.settings.keeps_tombstones() && !rule.only_expires() {
             let words = format!(
@@ -71,23 +71,23 @@ fn of_topics(rule: &Rule, topics: &[Topic]) -> Vec<Finding> {
                  Set a finite delete.retention.ms"
             );
             let about = format!("{name}:delete.retention.ms");
-            let finding = Finding::new(Weight::LeavesOut, words).about(about);
-            findings.push(finding.legacy_detail(legacy_text::retained_tombstones(name)));
+            let finding = Finding::new(Severity::Omission, words).with_object(about);
+            findings.push(finding.with_legacy_detail(legacy_text::retained_tombstones(name)));
         }
         if let Err(failure) = fits(rule, topic) {
-            findings.push(Finding::new(Weight::Fails, failure.detail));
+            findings.push(Finding::new(Severity::Blocking, failure.detail));
         } else if !rule.only_expires() && !topic.allowed {
             let words = format!(
                 "the Kafka user is not authorized to read and write topic {name}; grant the ACLs listed in docs/targets/kafka.md"
             );
-            findings.push(Finding::new(Weight::Fails, words));
+            findings.push(Finding::new(Severity::Blocking, words));
         } else if !rule.only_expires() && topic.settings.cleaned().is_none() {
             let words = format!(
                 "Kafka topic {name} has no upper bound on the time until compaction removes erased records. Set max.compaction.lag.ms. \
                  Without that setting, Domicile assumes that erased records remain for the target's residueDays ({ASSUMED_DAYS} days by \
                  default)"
             );
-            findings.push(Finding::new(Weight::Advice, words));
+            findings.push(Finding::new(Severity::Advice, words));
         }
     }
     findings
@@ -129,9 +129,9 @@ mod tests {
         let finding = findings("unclean.leader.election.enable", "true").remove(0);
         let earlier = "a replica of topic mails may take over that lacks the last records, and bring erased people back: set \
             unclean.leader.election.enable to false";
-        assert!(finding.is_called(earlier), "{finding:?}");
+        assert!(finding.matches_acceptance(earlier), "{finding:?}");
         let finding = findings("delete.retention.ms", "-1").remove(0);
         let earlier = "topic mails keeps tombstones for ever, and with them the keys of who was erased: set delete.retention.ms";
-        assert!(finding.is_called(earlier), "{finding:?}");
+        assert!(finding.matches_acceptance(earlier), "{finding:?}");
     }
 }

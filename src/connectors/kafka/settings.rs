@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Allowance for brokers to notice and finish pending cleanup, which they check for every few
 /// minutes.
@@ -47,13 +47,13 @@ pub struct Settings {
 
 impl Settings {
     /// Parses the configuration entries of `topic`.
-    pub fn understand(settings: &BTreeMap<&str, &str>, topic: &str) -> Result<Self, Failure> {
-        let time = |name: &str| -> Result<i64, Failure> {
+    pub fn understand(settings: &BTreeMap<&str, &str>, topic: &str) -> Result<Self, TargetError> {
+        let time = |name: &str| -> Result<i64, TargetError> {
             let value = settings.get(name).and_then(|value| value.parse().ok());
             value.ok_or_else(|| {
                 let words =
                     format!("the Kafka broker did not return a valid {name} for topic {topic}");
-                Failure::new(Reason::Protocol, words)
+                TargetError::new(FailureReason::Protocol, words)
             })
         };
         let policy = settings.get("cleanup.policy").copied().unwrap_or_default();
@@ -167,6 +167,6 @@ mod tests {
             assert_eq!(expires(policy, retention), None, "{policy} {retention}");
         }
         let failure = Settings::understand(&BTreeMap::new(), "a").unwrap_err();
-        assert_eq!(failure.reason, Reason::Protocol);
+        assert_eq!(failure.reason, FailureReason::Protocol);
     }
 }

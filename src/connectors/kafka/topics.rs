@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use crate::templates::{Guard, Template, fill, spellings};
 use domicile_api::rights_targets::Topic;
-use domicile_ledger::failure::Failure;
+use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::Identifiers;
 
 /// The rule that selects a data subject's records in one topic.
@@ -47,7 +47,7 @@ impl Rule {
     /// Returns a data subject's possible record keys, one for each identifier variant.
     ///
     /// Fails if an identifier is missing or could match another data subject's records.
-    pub fn of(&self, person: &Identifiers) -> Result<BTreeSet<Bytes>, Failure> {
+    pub fn of(&self, person: &Identifiers) -> Result<BTreeSet<Bytes>, TargetError> {
         let Some((template, guard)) = &self.keys else {
             return Ok(BTreeSet::new());
         };
@@ -87,9 +87,9 @@ fn in_json(person: &Identifiers) -> Identifiers {
 mod tests {
     use super::*;
     use domicile_api::rights_targets::TopicErasure;
-    use domicile_ledger::failure::Reason;
+    use domicile_ledger::failure::FailureReason;
 
-    fn keys(key: &str, values: &[(&str, &str)]) -> Result<Vec<Bytes>, Reason> {
+    fn keys(key: &str, values: &[(&str, &str)]) -> Result<Vec<Bytes>, FailureReason> {
         let rule = Rule::new(&Topic {
             name: "a".into(),
             erased_by: TopicErasure::Tombstone,
@@ -107,7 +107,7 @@ mod tests {
         );
         let spaced = keys("{id}", &[("id", " 12")]);
         assert_eq!(spaced, Ok(vec![Bytes::from(" 12"), Bytes::from("12")]));
-        assert_eq!(keys("{id}", &[]), Err(Reason::Identifier));
+        assert_eq!(keys("{id}", &[]), Err(FailureReason::Identifier));
         // The key format that Debezium uses.
         let json = keys("{{\"id\":{id}}}", &[("id", "12")]);
         assert_eq!(json, Ok(vec![Bytes::from("{\"id\":12}")]));
@@ -119,6 +119,6 @@ mod tests {
         assert!(!quoted.contains(&unquoted), "unescaped key belongs to another record");
         // Ambiguous: the key would also match a = "1" and b = "2:3".
         let two = keys("{a}:{b}", &[("a", "1:2"), ("b", "3")]);
-        assert_eq!(two, Err(Reason::Identifier));
+        assert_eq!(two, Err(FailureReason::Identifier));
     }
 }

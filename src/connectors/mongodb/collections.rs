@@ -10,7 +10,7 @@ use mongodb::bson::{Document, doc};
 use super::server::{Server, asked};
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::connector::Limits;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// The `listCollections` entries, by collection name.
 pub type Collections = BTreeMap<String, Document>;
@@ -21,7 +21,7 @@ impl Server {
         &self,
         rules: &[CollectionErasure],
         limits: &Limits,
-    ) -> Result<Collections, Failure> {
+    ) -> Result<Collections, TargetError> {
         let names: Vec<&str> = rules.iter().map(|rule| rule.collection.as_str()).collect();
         let listed = async {
             let named = doc! {"name": {"$in": names}};
@@ -42,18 +42,18 @@ pub fn usable(
     rule: &CollectionErasure,
     collections: &Collections,
     database: &str,
-) -> Result<(), Failure> {
+) -> Result<(), TargetError> {
     let name = &rule.collection;
     let Some(collection) = collections.get(name) else {
-        return Err(Failure::new(
-            Reason::Missing,
+        return Err(TargetError::new(
+            FailureReason::Missing,
             format!(
                 "collection {name} does not exist in MongoDB database {database}; create it or correct the collection name in the \
                  workflow"
             ),
         ));
     };
-    let refused = |words: String| Err(Failure::new(Reason::Refused, words));
+    let refused = |words: String| Err(TargetError::new(FailureReason::Refused, words));
     let options = collection.get_document("options").ok();
     if collection.get_str("type").is_ok_and(|kind| kind == "view") {
         let of = options.and_then(|o| o.get_str("viewOn").ok());
@@ -109,7 +109,7 @@ mod tests {
         );
         let (reason, words) = said(None).unwrap_err();
         assert!(
-            reason == Reason::Missing
+            reason == FailureReason::Missing
                 && words.contains("orders does not exist in MongoDB database shop")
         );
         let view = doc! {"type": "view", "options": {"viewOn": "purchases"}};
@@ -117,7 +117,7 @@ mod tests {
         let encrypted = doc! {"encryptedFields": {"fields": [{"path": "x"}, {"path": "id"}]}};
         let (reason, words) = said(Some(doc! {"options": encrypted})).unwrap_err();
         assert!(
-            reason == Reason::Refused && words.contains("encrypted"),
+            reason == FailureReason::Refused && words.contains("encrypted"),
             "{words}"
         );
     }

@@ -11,7 +11,7 @@ use super::queries::{Query, statements};
 use super::server::{Server, asked};
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::connector::Limits;
-use domicile_ledger::failure::Failure;
+use domicile_ledger::failure::TargetError;
 
 /// The number of documents that a server is expected to erase within one response timeout. Larger
 /// writes get more time.
@@ -24,7 +24,7 @@ pub struct Cleared {
     /// The command's position in the oplog.
     pub written: Option<bson::Timestamp>,
     /// The errors of failed statements, each with the index of its data subject.
-    pub failed: Vec<(usize, Failure)>,
+    pub failed: Vec<(usize, TargetError)>,
 }
 
 impl Server {
@@ -36,7 +36,7 @@ impl Server {
         people: &[&Query],
         expected: u64,
         limits: &Limits,
-    ) -> Result<Cleared, Failure> {
+    ) -> Result<Cleared, TargetError> {
         let all = vec![statements(rule, people)];
         let all = self.clear(rule, all, expected, limits).await?;
         if all.failed.is_empty() {
@@ -56,7 +56,7 @@ impl Server {
         people: Vec<Vec<Document>>,
         expected: u64,
         limits: &Limits,
-    ) -> Result<Cleared, Failure> {
+    ) -> Result<Cleared, TargetError> {
         let name = &rule.collection;
         let (command, list, doing) = if let Some(list) = &rule.take_out {
             let doing = format!("remove elements from array {list} in collection {name}");
@@ -117,7 +117,7 @@ fn understand(answer: &Document, whose: &[usize], doing: &str) -> Cleared {
         let statement = usize::try_from(number(error, "index")).unwrap_or(0);
         let place = whose.get(statement).copied().unwrap_or(0);
         let code = i32::try_from(number(error, "code")).unwrap_or(0);
-        (place, of_code(code, doing).perhaps_done())
+        (place, of_code(code, doing).mark_maybe_applied())
     });
     Cleared {
         documents: u64::try_from(number(answer, "n")).unwrap_or(0),
@@ -129,7 +129,7 @@ fn understand(answer: &Document, whose: &[usize], doing: &str) -> Cleared {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domicile_ledger::failure::Reason;
+    use domicile_ledger::failure::FailureReason;
 
     #[test]
     fn each_statement_fails_by_itself() {
@@ -140,6 +140,6 @@ mod tests {
         let [(1, failure)] = &cleared.failed[..] else {
             panic!("{:?}", cleared.failed)
         };
-        assert!(failure.reason == Reason::Refused && !failure.detail.contains("ada"));
+        assert!(failure.reason == FailureReason::Refused && !failure.detail.contains("ada"));
     }
 }

@@ -12,7 +12,7 @@ use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::connector::Limits;
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::plain::PIECE;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 impl Server {
     /// Exports a data subject's documents, and returns the number exported by each rule. `queries`
@@ -23,7 +23,7 @@ impl Server {
         queries: &[Query],
         to: &mut dyn ExportWriter,
         limits: &Limits,
-    ) -> Result<Vec<u64>, Failure> {
+    ) -> Result<Vec<u64>, TargetError> {
         let mut counts: Vec<u64> = Vec::with_capacity(rules.len());
         for (number, (rule, query)) in rules.iter().zip(queries).enumerate() {
             // Skip documents that an earlier rule exported from the same collection, unless that
@@ -54,7 +54,7 @@ impl Server {
         exported: u64,
         to: &mut dyn ExportWriter,
         limits: &Limits,
-    ) -> Result<u64, Failure> {
+    ) -> Result<u64, TargetError> {
         let doing = format!("read collection {}", rule.collection);
         let collection = self.database.collection::<Document>(&rule.collection);
         let found = collection
@@ -89,12 +89,12 @@ impl Server {
 
 /// Returns the error for a document that the server matched, but in which the connector finds no
 /// matching element.
-fn unseen(rule: &CollectionErasure) -> Failure {
+fn unseen(rule: &CollectionErasure) -> TargetError {
     let list = rule.take_out.as_deref().unwrap_or_default();
     let words = format!(
         "failed to export a document of collection {}: the data subject's elements in the array {list} cannot be distinguished from \
          those of other data subjects; export the document manually",
         rule.collection
     );
-    Failure::new(Reason::Refused, words)
+    TargetError::new(FailureReason::Refused, words)
 }

@@ -38,7 +38,7 @@ use domicile_erasure::connector::{
 };
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::needs::check_requirements;
-use domicile_ledger::failure::Failure;
+use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::Target;
 
@@ -66,12 +66,12 @@ struct Person {
     queries: Vec<Query>,
     /// The number of matching documents for each rule.
     found: Vec<u64>,
-    failure: Option<Failure>,
+    failure: Option<TargetError>,
 }
 
 /// One entry per data subject, in input order. An entry is an error if an identifier is missing or
 /// invalid.
-type People = Vec<Result<Person, Failure>>;
+type People = Vec<Result<Person, TargetError>>;
 
 impl MongoDb {
     /// Creates the connector without connecting. Fails if a rule is invalid.
@@ -95,7 +95,7 @@ impl MongoDb {
 
     /// Connects, and checks that the server is the primary and that every rule's collection is
     /// usable.
-    async fn server(&self, kept: &Kept) -> Result<(Server, Standing), Failure> {
+    async fn server(&self, kept: &Kept) -> Result<(Server, Standing), TargetError> {
         let server = Server::open(&self.credentials, kept, &self.limits).await?;
         let standing = server.standing(&self.limits).await?;
         let collections = server.collections(&self.rules, &self.limits).await?;
@@ -106,7 +106,7 @@ impl MongoDb {
     }
 
     /// Builds a data subject's query for each rule.
-    fn queries(&self, subject: Subject<'_>) -> Result<Vec<Query>, Failure> {
+    fn queries(&self, subject: Subject<'_>) -> Result<Vec<Query>, TargetError> {
         check_requirements(subject.identifiers, &self.requirements)?;
         let rules = self.rules.iter();
         rules
@@ -132,7 +132,7 @@ impl MongoDb {
         }
     }
 
-    async fn erase_all(&self, subjects: &[Subject<'_>]) -> Result<Answer<Evidence>, Failure> {
+    async fn erase_all(&self, subjects: &[Subject<'_>]) -> Result<Answer<Evidence>, TargetError> {
         let (server, _) = self.server(&self.eraser).await?;
         let mut people = self.people(subjects);
         let mut present: Vec<&mut Person> = people.iter_mut().flatten().collect();
@@ -147,7 +147,7 @@ impl MongoDb {
             // Write even if nothing matched. If the server is no longer the primary, the count may
             // be stale, and the write then fails.
             let clearing = server.clear_all(rule, &queries, expected, &self.limits);
-            let cleared = clearing.await.map_err(Failure::perhaps_done)?;
+            let cleared = clearing.await.map_err(TargetError::mark_maybe_applied)?;
             written = written.max(cleared.written);
             unseen |= cleared.documents > expected;
             for (person, count) in present.iter_mut().zip(counts) {
@@ -199,7 +199,7 @@ impl MongoDb {
         &self,
         subjects: &[Subject<'_>],
         erased: &[Evidence],
-    ) -> Result<Answer<Presence>, Failure> {
+    ) -> Result<Answer<Presence>, TargetError> {
         let (server, standing) = self.server(&self.prober).await?;
         let mut people = self.people(subjects);
         let mut present: Vec<&mut Person> = people.iter_mut().flatten().collect();
@@ -294,7 +294,7 @@ impl MongoDb {
         &self,
         subject: Subject<'_>,
         to: &mut dyn ExportWriter,
-    ) -> Result<Evidence, Failure> {
+    ) -> Result<Evidence, TargetError> {
         let queries = self.queries(subject)?;
         let (server, _) = self.server(&self.prober).await?;
         let found = server
@@ -328,7 +328,7 @@ impl Connector for MongoDb {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Answer<Evidence>, Failure>> {
+    ) -> BoxFuture<'a, Result<Answer<Evidence>, TargetError>> {
         self.limits.in_time(self.erase_all(subjects)).boxed()
     }
 
@@ -336,7 +336,7 @@ impl Connector for MongoDb {
         &'a self,
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
-    ) -> BoxFuture<'a, Result<Answer<Presence>, Failure>> {
+    ) -> BoxFuture<'a, Result<Answer<Presence>, TargetError>> {
         self.limits
             .in_time(self.probe_all(subjects, erased))
             .boxed()
@@ -346,11 +346,11 @@ impl Connector for MongoDb {
         &'a self,
         subject: Subject<'a>,
         to: &'a mut dyn ExportWriter,
-    ) -> BoxFuture<'a, Result<Evidence, Failure>> {
+    ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
         self.export_one(subject, to).boxed()
     }
 
-    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, Failure>> {
+    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
         self.limits.in_time(self.look_at_rules()).boxed()
     }
 

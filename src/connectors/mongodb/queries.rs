@@ -9,7 +9,7 @@ use super::elements::{Conditions, Elements, one_of};
 use super::values::{has, values};
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::needs::given_values;
-use domicile_ledger::failure::Failure;
+use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::Identifiers;
 
 /// The conditions by which one rule selects one data subject's documents.
@@ -28,7 +28,7 @@ impl Query {
     /// rule's identifiers.
     ///
     /// Fails if an identifier is empty.
-    pub fn of(rule: &CollectionErasure, person: &Identifiers) -> Result<Self, Failure> {
+    pub fn of(rule: &CollectionErasure, person: &Identifiers) -> Result<Self, TargetError> {
         let mut fields = Conditions::new();
         for (field, identifier) in &rule.fields {
             let all = given_values(person, identifier)?.iter();
@@ -189,7 +189,7 @@ fn outermost(fields: &[String]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domicile_ledger::failure::Reason;
+    use domicile_ledger::failure::FailureReason;
 
     fn rule(fields: &[(&str, &str)], clears: &[&str]) -> CollectionErasure {
         CollectionErasure {
@@ -264,7 +264,7 @@ mod tests {
         let filter = query(&[("id", "7")]).unwrap().filter();
         assert_eq!(filter.get("to"), Some(&one_of(&[])));
         let failure = query(&[("id", "7"), ("mail", " ")]).err();
-        assert_eq!(failure.unwrap().reason, Reason::Identifier);
+        assert_eq!(failure.unwrap().reason, FailureReason::Identifier);
     }
 
     #[test]

@@ -15,7 +15,7 @@ use super::queries::{Query, any_of, by_fields, undone};
 use super::server::{Server, Standing, asked};
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::connector::Limits;
-use domicile_ledger::failure::Failure;
+use domicile_ledger::failure::TargetError;
 
 /// Selects the member to read from, and how fresh its data must be.
 #[derive(Clone, Default)]
@@ -41,7 +41,7 @@ impl Server {
         rule: &CollectionErasure,
         queries: &[&Query],
         how: &Reading,
-    ) -> Result<Vec<u64>, Failure> {
+    ) -> Result<Vec<u64>, TargetError> {
         let mut counts = vec![0; queries.len()];
         if queries.is_empty() {
             return Ok(counts);
@@ -83,7 +83,7 @@ impl Server {
         pipeline: Vec<Document>,
         how: &Reading,
         mut each: impl FnMut(&Document) + Send,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), TargetError> {
         let doing = format!("read collection {}", rule.collection);
         let session = self.database.client().start_session().into_future();
         let mut session = asked(how.limit, session, &doing).await?;

@@ -12,15 +12,15 @@ use super::queries::{Query, kind, statements};
 use super::server::{Server, asked};
 use crate::legacy_text;
 use domicile_api::rights_targets::CollectionErasure;
-use domicile_ledger::failure::{Failure, Reason};
-use domicile_ledger::model::{Finding, Weight};
+use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::model::{Finding, Severity};
 
 /// Smaller collections are quick to scan, so no index is recommended for them.
 const MANY: u64 = 10_000;
 
 impl MongoDb {
     /// Returns the findings for all rules and for the deployment.
-    pub(super) async fn look_at_rules(&self) -> Result<Vec<Finding>, Failure> {
+    pub(super) async fn look_at_rules(&self) -> Result<Vec<Finding>, TargetError> {
         let limits = &self.limits;
         let server = Server::open(&self.credentials, &self.prober, limits).await?;
         let standing = server.standing(limits).await?;
@@ -29,8 +29,8 @@ impl MongoDb {
         for rule in &self.rules {
             match self.look_at(&server, rule, &collections).await {
                 Ok(found) => findings.extend(found),
-                Err(failure) if matches!(failure.reason, Reason::Missing | Reason::Refused) => {
-                    findings.push(Finding::new(Weight::Fails, failure.detail));
+                Err(failure) if matches!(failure.reason, FailureReason::Missing | FailureReason::Refused) => {
+                    findings.push(Finding::new(Severity::Blocking, failure.detail));
                 }
                 Err(failure) => return Err(failure),
             }
@@ -39,7 +39,7 @@ impl MongoDb {
         if said.is_none() {
             let days = standing.assumed_days();
             findings.push(Finding::new(
-                Weight::Advice,
+                Severity::Advice,
                 format!(
                     "erased data remains in the MongoDB oplog, in free space of the data files and in backups. Set residueDays to the \
                      longest time that any of these keeps the data. Without residueDays, Domicile assumes {days} days"
@@ -49,14 +49,14 @@ impl MongoDb {
                 let words = "the oplogs of a sharded MongoDB cluster cannot be read through mongos, so Domicile cannot tell how long \
                     they retain erased data. Run rs.printReplicationInfo() on each shard, and set residueDays to at least the longest \
                     oplog window";
-                findings.push(Finding::new(Weight::Advice, words));
+                findings.push(Finding::new(Severity::Advice, words));
             }
         }
         if standing.atlas {
             let words = "Domicile cannot search or erase documents in an Atlas Online Archive, although applications can still query \
                 them. If Atlas archives a collection of this target, configure the archive to expire its data, or exclude personal \
                 data from archiving";
-            findings.push(Finding::new(Weight::Advice, words));
+            findings.push(Finding::new(Severity::Advice, words));
         }
         let days = said.unwrap_or(standing.assumed_days());
         if !standing.sharded
@@ -64,7 +64,7 @@ impl MongoDb {
             && oplog > days
         {
             findings.push(Finding::new(
-                Weight::Advice,
+                Severity::Advice,
                 format!(
                     "the MongoDB oplog window is {oplog} days, and the oplog retains erased data for that long. Erasure proofs therefore \
                      state {oplog} days of residue instead of {days}. To shorten the window, shrink the oplog with replSetResizeOplog"
@@ -81,7 +81,7 @@ impl MongoDb {
         server: &Server,
         rule: &CollectionErasure,
         collections: &Collections,
-    ) -> Result<Vec<Finding>, Failure> {
+    ) -> Result<Vec<Finding>, TargetError> {
         usable(rule, collections, server.database.name())?;
         let tried = server.clear(rule, vec![trial(rule)], 0, &self.limits);
         let tried = tried.await?;
@@ -123,7 +123,7 @@ impl Server {
         rule: &CollectionErasure,
         found: Document,
         of: &MongoDb,
-    ) -> Result<bool, Failure> {
+    ) -> Result<bool, TargetError> {
         let collection = self.database.collection::<Document>(&rule.collection);
         let limit = of.limits.standbys;
         for filter in [doc! {}, found] {
@@ -136,7 +136,7 @@ impl Server {
             match asked(limit, found, "check the rule's fields").await {
                 Ok(found) if found.is_some() == any => {}
                 Ok(_) => return Ok(false),
-                Err(failure) if failure.reason == Reason::Timeout => return Ok(false),
+                Err(failure) if failure.reason == FailureReason::Timeout => return Ok(false),
                 Err(failure) => return Err(failure),
             }
         }
@@ -148,7 +148,7 @@ impl Server {
         &self,
         rule: &CollectionErasure,
         of: &MongoDb,
-    ) -> Result<Option<Finding>, Failure> {
+    ) -> Result<Option<Finding>, TargetError> {
         let (name, limit) = (&rule.collection, of.limits.answer);
         let collection = self.database.collection::<Document>(name);
         let doing = "check the collection's indexes";
@@ -171,7 +171,7 @@ impl Server {
                 "no usable index covers the rule for collection {name}, so every batch of requests scans all {documents} documents. \
                  Create one with db.getCollection(\"{name}\").createIndex({{\"{field}\": 1}}, {{collation: {{locale: \"simple\"}}}})"
             );
-            Finding::new(Weight::Advice, words)
+            Finding::new(Severity::Advice, words)
         }))
     }
 }
@@ -196,9 +196,9 @@ fn missing_field(name: &str, field: &str) -> Finding {
     let message = format!(
         "no document in collection {name} has the field {field}, so the rule never matches. Check the field name in the workflow"
     );
-    Finding::new(Weight::LeavesOut, message)
-        .about(format!("{name}.{field}"))
-        .legacy_detail(legacy_text::missing_field(name, field))
+    Finding::new(Severity::Omission, message)
+        .with_object(format!("{name}.{field}"))
+        .with_legacy_detail(legacy_text::missing_field(name, field))
 }
 
 /// Reports that no document has an `only` value of the rule.
@@ -207,9 +207,9 @@ fn missing_value(name: &str, field: &str, value: &str) -> Finding {
         "no document in collection {name} has the value \"{value}\" in field {field}, so the rule never matches. Check the value in \
          the rule's \"only\" filter"
     );
-    Finding::new(Weight::LeavesOut, message)
-        .about(format!("{name}.{field}"))
-        .legacy_detail(legacy_text::missing_value(name, field, value))
+    Finding::new(Severity::Omission, message)
+        .with_object(format!("{name}.{field}"))
+        .with_legacy_detail(legacy_text::missing_value(name, field, value))
 }
 
 /// Returns the findings that follow from a collection's options and name.
@@ -224,8 +224,8 @@ fn of_collection(rule: &CollectionErasure, collection: &Document) -> Vec<Finding
             "collection {name} has a default collation that can treat different spellings as equal, but Domicile matches identifiers \
              exactly and can miss such variants. Include every spelling in use when you submit a request"
         );
-        let finding = Finding::new(Weight::LeavesOut, words).about(name.clone());
-        findings.push(finding.legacy_detail(legacy_text::collation(name)));
+        let finding = Finding::new(Severity::Omission, words).with_object(name.clone());
+        findings.push(finding.with_legacy_detail(legacy_text::collation(name)));
     }
     let images = options.get_document("changeStreamPreAndPostImages");
     if images.is_ok_and(|images| images.get_bool("enabled").unwrap_or(false)) {
@@ -233,7 +233,7 @@ fn of_collection(rule: &CollectionErasure, collection: &Document) -> Vec<Finding
             "collection {name} stores pre-images of changed and deleted documents (changeStreamPreAndPostImages), which retain erased \
              data. Configure the pre-images to expire, or set residueDays to cover their retention"
         );
-        findings.push(Finding::new(Weight::Advice, words));
+        findings.push(Finding::new(Severity::Advice, words));
     }
     if let Some(bucket) = name.strip_suffix(".files")
         && rule.clear_fields.is_empty()
@@ -243,8 +243,8 @@ fn of_collection(rule: &CollectionErasure, collection: &Document) -> Vec<Finding
             "the rule deletes GridFS metadata from {name}, but the file contents remain in {bucket}.chunks, which has no identifiers \
              to match on. Delete the files through the application, or store personal files elsewhere"
         );
-        let finding = Finding::new(Weight::LeavesOut, words).about(format!("{bucket}.chunks"));
-        findings.push(finding.legacy_detail(legacy_text::gridfs_chunks(name, bucket)));
+        let finding = Finding::new(Severity::Omission, words).with_object(format!("{bucket}.chunks"));
+        findings.push(finding.with_legacy_detail(legacy_text::gridfs_chunks(name, bucket)));
     }
     findings
 }
@@ -297,14 +297,14 @@ mod tests {
     fn what_a_collection_keeps_is_said() {
         let found = |name: &str, options: Document| {
             let found = of_collection(&rule(name), &doc! {"options": options});
-            found.into_iter().map(|f| f.weight).collect::<Vec<_>>()
+            found.into_iter().map(|f| f.severity).collect::<Vec<_>>()
         };
         assert_eq!(found("orders", doc! {}), []);
-        assert_eq!(found("photos.files", doc! {}), [Weight::LeavesOut]);
+        assert_eq!(found("photos.files", doc! {}), [Severity::Omission]);
         let collation = doc! {"collation": {"locale": "en"}};
-        assert_eq!(found("orders", collation), [Weight::LeavesOut]);
+        assert_eq!(found("orders", collation), [Severity::Omission]);
         let images = doc! {"changeStreamPreAndPostImages": {"enabled": true}};
-        assert_eq!(found("orders", images), [Weight::Advice]);
+        assert_eq!(found("orders", images), [Severity::Advice]);
     }
 
     #[test]
@@ -312,19 +312,19 @@ mod tests {
         let finding = missing_field("orders", "custmerId");
         let earlier = "no document of orders has a field custmerId, so nobody is found there: correct the workflow if it is called \
             otherwise";
-        assert!(finding.is_called(earlier), "{finding:?}");
+        assert!(finding.matches_acceptance(earlier), "{finding:?}");
         let finding = missing_value("versions", "kind", "customer");
         let earlier = "no document of versions has customer in kind, so nobody is found there: correct only if it is written \
             otherwise";
-        assert!(finding.is_called(earlier), "{finding:?}");
+        assert!(finding.matches_acceptance(earlier), "{finding:?}");
         let options = doc! {"options": {"collation": {"locale": "en"}}};
         let finding = of_collection(&rule("orders"), &options).remove(0);
         let earlier = "orders takes texts for the same that are written otherwise (its collation), and people are looked for as they \
             are written: file requests with each spelling that is in use";
-        assert!(finding.is_called(earlier), "{finding:?}");
+        assert!(finding.matches_acceptance(earlier), "{finding:?}");
         let finding = of_collection(&rule("photos.files"), &doc! {"options": {}}).remove(0);
         let earlier = "what the files of photos.files hold stays in photos.chunks, which has no identifiers: delete files by the \
             application, or keep people's files elsewhere";
-        assert!(finding.is_called(earlier), "{finding:?}");
+        assert!(finding.matches_acceptance(earlier), "{finding:?}");
     }
 }

@@ -13,7 +13,7 @@ use super::server::{Server, asked};
 use crate::several::{Loss, any_kind, shared_list, takes_others, within};
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::connector::Limits;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::Finding;
 
 /// The number of documents to sample from each end of a collection.
@@ -25,7 +25,7 @@ impl Server {
         &self,
         rule: &CollectionErasure,
         limits: &Limits,
-    ) -> Result<Vec<Finding>, Failure> {
+    ) -> Result<Vec<Finding>, TargetError> {
         let mut findings = Vec::new();
         for field in rule.fields.keys() {
             for order in [-1, 1] {
@@ -49,7 +49,7 @@ impl Server {
         &self,
         rule: &CollectionErasure,
         limits: &Limits,
-    ) -> Result<Vec<Finding>, Failure> {
+    ) -> Result<Vec<Finding>, TargetError> {
         let mut findings = Vec::new();
         for field in rule.fields.keys() {
             let beside = self.beside(rule, field, limits).await?;
@@ -67,7 +67,7 @@ impl Server {
         rule: &CollectionErasure,
         field: &str,
         limits: &Limits,
-    ) -> Result<Vec<String>, Failure> {
+    ) -> Result<Vec<String>, TargetError> {
         let object = field.rsplit_once('.');
         let object = object.map_or("$$ROOT".to_owned(), |(object, _)| format!("${object}"));
         let first = doc! {"$arrayElemAt": [&object, 0]};
@@ -96,7 +96,7 @@ impl Server {
         field: &str,
         order: i32,
         limits: &Limits,
-    ) -> Result<Vec<Document>, Failure> {
+    ) -> Result<Vec<Document>, TargetError> {
         let ends = field.match_indices('.').map(|(end, _)| end);
         let lists = ends.chain([field.len()]);
         let lists = lists.filter_map(|end| field.get(..end));
@@ -116,14 +116,14 @@ impl Server {
         rule: &CollectionErasure,
         pipeline: Vec<Document>,
         limits: &Limits,
-    ) -> Result<Vec<Document>, Failure> {
+    ) -> Result<Vec<Document>, TargetError> {
         let collection = self.database.collection::<Document>(&rule.collection);
         let found = async {
             let found = collection.aggregate(pipeline).max_time(limits.standbys);
             found.await?.try_collect::<Vec<_>>().await
         };
         match asked(limits.standbys, found, "sample documents").await {
-            Err(failure) if failure.reason == Reason::Timeout => Ok(Vec::new()),
+            Err(failure) if failure.reason == FailureReason::Timeout => Ok(Vec::new()),
             found => found,
         }
     }

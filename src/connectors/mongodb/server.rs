@@ -17,7 +17,7 @@ use super::fault::failure;
 use domicile_api::rights_targets::files;
 use domicile_erasure::connector::{ASSUMED_DAYS, Limits};
 use domicile_erasure::credentials::url_and_authority;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// The client of the previous operation, with its connection pool.
 pub type Kept = Mutex<Option<Server>>;
@@ -64,7 +64,7 @@ pub async fn asked<T>(
     limit: Duration,
     answer: impl Future<Output = mongodb::error::Result<T>> + Send,
     doing: &str,
-) -> Result<T, Failure> {
+) -> Result<T, TargetError> {
     match tokio::time::timeout(limit, answer).await {
         Ok(answer) => answer.map_err(|e| failure(&e, doing)),
         Err(_) => {
@@ -72,7 +72,7 @@ pub async fn asked<T>(
                 "failed to {doing}: timed out after {}s waiting for MongoDB",
                 limit.as_secs_f32()
             );
-            Err(Failure::new(Reason::Timeout, words).perhaps_done())
+            Err(TargetError::new(FailureReason::Timeout, words).mark_maybe_applied())
         }
     }
 }
@@ -80,7 +80,7 @@ pub async fn asked<T>(
 impl Server {
     /// Returns the cached client if the credentials are unchanged, or else creates and caches a new
     /// one.
-    pub async fn open(folder: &Path, kept: &Kept, limits: &Limits) -> Result<Self, Failure> {
+    pub async fn open(folder: &Path, kept: &Kept, limits: &Limits) -> Result<Self, TargetError> {
         let (url, authority) = url_and_authority(folder)?;
         let mut kept = kept.lock().await;
         if let Some(server) = &*kept
@@ -90,11 +90,11 @@ impl Server {
             return Ok(server.clone());
         }
         let file = authority.is_some().then(|| folder.join(files::CA));
-        let setup = |words: &str| Failure::new(Reason::Credentials, words);
+        let setup = |words: &str| TargetError::new(FailureReason::Credentials, words);
         let options = tokio::time::timeout(limits.connect, ClientOptions::parse(url.trim())).await;
         let options = options.map_err(|_| {
-            Failure::new(
-                Reason::Unreachable,
+            TargetError::new(
+                FailureReason::Unreachable,
                 format!(
                     "timed out after {}s resolving the hosts in the MongoDB URL",
                     limits.connect.as_secs_f32()
@@ -148,7 +148,7 @@ impl Server {
     }
 
     /// Runs `hello` and returns the topology. Fails if the server is not a writable primary.
-    pub async fn standing(&self, limits: &Limits) -> Result<Standing, Failure> {
+    pub async fn standing(&self, limits: &Limits) -> Result<Standing, TargetError> {
         let ask = || {
             let hello = self.database.run_command(doc! {"hello": 1}).into_future();
             asked(limits.answer, hello, "run the hello command")
@@ -158,7 +158,7 @@ impl Server {
         // used.
         if answer
             .as_ref()
-            .is_err_and(|f| f.reason == Reason::Unreachable && f.perhaps_done)
+            .is_err_and(|f| f.reason == FailureReason::Unreachable && f.maybe_applied)
         {
             answer = ask().await;
         }
@@ -171,7 +171,7 @@ impl Server {
 
     /// Returns the oplog window in days, or `None` if there is no oplog or the user may not read
     /// it.
-    pub async fn oplog_days(&self, limits: &Limits) -> Result<Option<u32>, Failure> {
+    pub async fn oplog_days(&self, limits: &Limits) -> Result<Option<u32>, TargetError> {
         if self.oplog_refused.load(Ordering::Relaxed) {
             return Ok(None);
         }
@@ -184,7 +184,7 @@ impl Server {
             .into_future();
         let first = asked(limits.answer, first, "read the oplog").await;
         match first {
-            Err(failure) if failure.reason == Reason::Refused => {
+            Err(failure) if failure.reason == FailureReason::Refused => {
                 self.oplog_refused.store(true, Ordering::Relaxed);
                 Ok(None)
             }
@@ -205,10 +205,10 @@ fn days_since(then: bson::Timestamp) -> Option<u32> {
     u32::try_from(seconds.max(0) / 86_400 + 1).ok()
 }
 
-fn understand(hello: &Document) -> Result<Standing, Failure> {
+fn understand(hello: &Document) -> Result<Standing, TargetError> {
     if !hello.get_bool("isWritablePrimary").unwrap_or(false) {
-        return Err(Failure::new(
-            Reason::Unreachable,
+        return Err(TargetError::new(
+            FailureReason::Unreachable,
             "connected to a MongoDB member that is not the primary; use the URL of the whole replica set, without directConnection",
         ));
     }

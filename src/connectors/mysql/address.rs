@@ -9,7 +9,7 @@ use mysql_async::{Opts, OptsBuilder, SslOpts};
 use percent_encoding::percent_decode_str;
 use reqwest::Url;
 
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 const PORT: u16 = 3306;
 
@@ -18,8 +18,8 @@ pub fn options(
     url: &str,
     authority: Option<Vec<u8>>,
     name: &str,
-) -> Result<(Opts, String), Failure> {
-    let unusable = |words: &str| Failure::new(Reason::Credentials, words);
+) -> Result<(Opts, String), TargetError> {
+    let unusable = |words: &str| TargetError::new(FailureReason::Credentials, words);
     let form = "failed to parse the target's URL: expected mysql://USER:PASSWORD@HOST/DATABASE, with special characters in the password \
                 percent-encoded (%XX)";
     let url = Url::parse(url.trim()).map_err(|_| unusable(form))?;
@@ -101,7 +101,7 @@ mod tests {
             "mysql://u:geheim@h/d?require_ssl=false",
         ] {
             let failure = of(bad).err().unwrap();
-            assert_eq!(failure.reason, Reason::Credentials, "{bad}");
+            assert_eq!(failure.reason, FailureReason::Credentials, "{bad}");
             assert!(!failure.detail.contains("geheim"));
         }
     }

@@ -13,12 +13,12 @@ use domicile_api::rights_targets::TableErasure;
 use domicile_erasure::along::either_end;
 use domicile_erasure::connector::ASSUMED_DAYS;
 use domicile_erasure::kinds::{kind_column, unsaid};
-use domicile_ledger::failure::{Failure, Reason};
-use domicile_ledger::model::{Finding, Weight};
+use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::model::{Finding, Severity};
 
 impl MySql {
     /// Returns the findings for all rules and for the server.
-    pub(super) async fn look_at_rules(&self) -> Result<Vec<Finding>, Failure> {
+    pub(super) async fn look_at_rules(&self) -> Result<Vec<Finding>, TargetError> {
         let name = "domicile-rights-checker";
         let mut connection = Connection::open(&self.credentials, &self.limits, name).await?;
         let server = connection.server().await.map_err(|f| f.failure)?;
@@ -34,8 +34,8 @@ impl MySql {
                 findings.extend(cannot_compare(&mut connection, &rules).await?);
                 findings.extend(self.go_all_the_same(&mut connection).await?);
             }
-            Err(failure) if matches!(failure.reason, Reason::Missing | Reason::Refused) => {
-                findings.push(Finding::new(Weight::Fails, failure.detail));
+            Err(failure) if matches!(failure.reason, FailureReason::Missing | FailureReason::Refused) => {
+                findings.push(Finding::new(Severity::Blocking, failure.detail));
             }
             Err(failure) => return Err(failure),
         }
@@ -43,11 +43,11 @@ impl MySql {
         findings.extend(logs.omission());
         findings.extend(
             logs.advice()
-                .map(|words| Finding::new(Weight::Advice, words)),
+                .map(|words| Finding::new(Severity::Advice, words)),
         );
         if self.residue.is_none() {
             findings.push(Finding::new(
-                Weight::Advice,
+                Severity::Advice,
                 format!(
                     "deleted rows remain in the server's files and backups for some time. Set residueDays to the number of days that \
                      they remain. Without residueDays, Domicile assumes {ASSUMED_DAYS} days"
@@ -82,13 +82,13 @@ impl MySql {
             }
         }
         let advice = either_end(&self.rules).into_iter();
-        findings.extend(advice.map(|words| Finding::new(Weight::Advice, words)));
+        findings.extend(advice.map(|words| Finding::new(Severity::Advice, words)));
         findings
     }
 
     /// Reports tables whose rows the rules keep, but that `ON DELETE CASCADE` deletes together with
     /// their parents.
-    async fn go_all_the_same(&self, connection: &mut Connection) -> Result<Vec<Finding>, Failure> {
+    async fn go_all_the_same(&self, connection: &mut Connection) -> Result<Vec<Finding>, TargetError> {
         let database = connection.database.clone();
         let named = |rule: &TableErasure| name(&rule.table, &database);
         let (keeping, deleting): (Vec<_>, Vec<_>) = self
@@ -116,7 +116,7 @@ impl MySql {
                      because foreign key {key} is ON DELETE CASCADE. If the rows must be kept, change the foreign key to ON DELETE SET \
                      NULL"
                 );
-                findings.push(Finding::new(Weight::Advice, words));
+                findings.push(Finding::new(Severity::Advice, words));
             }
         }
         Ok(findings)
@@ -130,7 +130,7 @@ const CASCADES: &str = "SELECT CONSTRAINT_NAME, UNIQUE_CONSTRAINT_SCHEMA, REFERE
 async fn cannot_compare(
     connection: &mut Connection,
     rules: &[Rule],
-) -> Result<Option<Finding>, Failure> {
+) -> Result<Option<Finding>, TargetError> {
     let mut columns = rules.iter().flat_map(|rule| &rule.columns);
     if !columns.any(|column| column.comparing.needs_patterns()) {
         return Ok(None);
@@ -144,7 +144,7 @@ async fn cannot_compare(
         Err(_) => {
             let words = "the server cannot normalize phone numbers for comparison, which requires REGEXP_REPLACE (MySQL 8.0 or later): \
                          store the numbers in one format, and remove the column from `compare`";
-            Ok(Some(Finding::new(Weight::Fails, words)))
+            Ok(Some(Finding::new(Severity::Blocking, words)))
         }
         Ok(()) => Ok(None),
     }
@@ -171,5 +171,5 @@ fn without_index(rule: &Rule) -> Option<Finding> {
             rule.name
         )
     };
-    Some(Finding::new(Weight::Advice, words))
+    Some(Finding::new(Severity::Advice, words))
 }

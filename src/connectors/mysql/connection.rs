@@ -16,7 +16,7 @@ use super::fault::{fault, late};
 use domicile_erasure::connector::Limits;
 use domicile_erasure::credentials::url_and_authority;
 use domicile_erasure::halving::Fault;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Selects UTC, enables foreign key checks, lifts row limits, and makes the server reject values
 /// instead of adjusting them. The fixed `sql_mode` also keeps strings as they are. `wait_timeout`
@@ -63,13 +63,13 @@ impl Server {
     }
 
     /// Fails if the server is read-only. It is then a replica, which may lag behind the primary.
-    pub fn refuse_replica(&self) -> Result<(), Failure> {
+    pub fn refuse_replica(&self) -> Result<(), TargetError> {
         if matches!(self.says("read_only"), "OFF" | "0") {
             return Ok(());
         }
         let words = "the server has read_only set, so it is a replica or is about to become one: the target's URL must point to the \
                      primary";
-        Err(Failure::new(Reason::Unreachable, words))
+        Err(TargetError::new(FailureReason::Unreachable, words))
     }
 
     /// Returns whether committed transactions survive a crash.
@@ -129,7 +129,7 @@ impl Server {
 impl Connection {
     /// Reads the credentials, connects and sets up the session. `program_name` is sent as a
     /// connection attribute.
-    pub async fn open(credentials: &Path, limits: &Limits, name: &str) -> Result<Self, Failure> {
+    pub async fn open(credentials: &Path, limits: &Limits, name: &str) -> Result<Self, TargetError> {
         let (url, authority) = url_and_authority(credentials)?;
         let (options, database) = options(&url, authority, name)?;
         let doing = "connect to the server";
@@ -137,7 +137,7 @@ impl Connection {
         let conn = conn.map_err(|_| {
             let timeout = limits.connect;
             let words = format!("failed to connect to MySQL: timed out after {timeout:?}");
-            Failure::new(Reason::Unreachable, words)
+            TargetError::new(FailureReason::Unreachable, words)
         })?;
         let mut connection = Self {
             conn: conn.map_err(|e| fault(&e, doing).failure)?,

@@ -23,7 +23,7 @@ use super::{BATCH, MySql, quote};
 use domicile_erasure::connector::{Answer, Subject};
 use domicile_erasure::halving::{Fault, Halving, Person};
 use domicile_erasure::joins::SHARED_ROWS_KEPT;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::{Evidence, Identifiers};
 
 /// Maximum number of rows held in memory. A table with more matching rows is erased in several
@@ -53,7 +53,7 @@ impl MySql {
     pub(super) async fn erase_all(
         &self,
         subjects: &[Subject<'_>],
-    ) -> Result<Answer<Evidence>, Failure> {
+    ) -> Result<Answer<Evidence>, TargetError> {
         let (people, answers) = self.people(subjects);
         let mut halving = Halving::new(&people, answers, BATCH, &self.limits);
         while let Some((batch, lock)) = halving.next_batch() {
@@ -146,7 +146,7 @@ impl MySql {
                      because the table has several rules and at least one of them sets clearColumns. Erase these rows manually",
                     rule.name
                 );
-                return Err(Fault::of_one(Failure::new(Reason::Refused, words)));
+                return Err(Fault::of_one(TargetError::new(FailureReason::Refused, words)));
             }
             for Change { sql, keys, most } in table.changes(rule, &found) {
                 let changed = connection.change(&sql, keys, self.patience(), &doing);
@@ -156,7 +156,7 @@ impl MySql {
                          see the whole primary key. Grant SELECT on the table instead of on individual columns",
                         rule.name
                     );
-                    return Err(Fault::whole(Failure::new(Reason::Refused, words)));
+                    return Err(Fault::whole(TargetError::new(FailureReason::Refused, words)));
                 }
             }
             for hit in found.values() {

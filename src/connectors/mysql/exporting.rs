@@ -26,7 +26,7 @@ use domicile_erasure::connector::Subject;
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::halving::Fault;
 use domicile_erasure::plain::{self, PIECE};
-use domicile_ledger::failure::Failure;
+use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::Evidence;
 
 /// Longer values are not selected with their row, and are exported as files.
@@ -37,7 +37,7 @@ impl MySql {
         &self,
         subject: Subject<'_>,
         to: &mut dyn ExportWriter,
-    ) -> Result<Evidence, Failure> {
+    ) -> Result<Evidence, TargetError> {
         let all = Box::pin(self.export_tables(subject, to));
         let done = tokio::time::timeout(self.limits.whole, all).await;
         let action = "export the data subject's rows";

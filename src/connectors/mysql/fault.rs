@@ -9,7 +9,7 @@ use mysql_async::{DriverError, Error, ServerError};
 
 use domicile_buckets::tls::{CA_FROM, tls_failure};
 use domicile_erasure::halving::Fault;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Converts a driver error. `action` completes the phrase "failed to ...".
 #[must_use]
@@ -24,7 +24,7 @@ pub fn fault(error: &Error, doing: &str) -> Fault {
     let (reason, whole, words) = meaning(server);
     let code = server.code;
     Fault {
-        failure: Failure::new(
+        failure: TargetError::new(
             reason,
             format!("failed to {doing} (MySQL error {code}): {words}"),
         ),
@@ -40,27 +40,27 @@ pub fn fault(error: &Error, doing: &str) -> Fault {
 pub fn late(doing: &str, timeout: Duration) -> Fault {
     let words = format!("failed to {doing}: timed out after {timeout:?} waiting for MySQL");
     Fault {
-        failure: Failure::new(Reason::Timeout, words),
+        failure: TargetError::new(FailureReason::Timeout, words),
         whole: true,
         broken: true,
     }
 }
 
-fn of_connection(error: &Error, doing: &str) -> Failure {
+fn of_connection(error: &Error, doing: &str) -> TargetError {
     if let Some(failure) = tls_failure(error, CA_FROM) {
         return failure;
     }
     match error {
-        Error::Driver(DriverError::NoClientSslFlagFromServer) => Failure::new(
-            Reason::Credentials,
+        Error::Driver(DriverError::NoClientSslFlagFromServer) => TargetError::new(
+            FailureReason::Credentials,
             "the server does not support TLS: enable TLS on the server, or append ?ssl-mode=DISABLED to the target's URL",
         ),
-        Error::Io(_) | Error::Driver(DriverError::ConnectionClosed) => Failure::new(
-            Reason::Unreachable,
+        Error::Io(_) | Error::Driver(DriverError::ConnectionClosed) => TargetError::new(
+            FailureReason::Unreachable,
             format!("failed to {doing}: the connection to MySQL failed"),
         ),
-        _ => Failure::new(
-            Reason::Protocol,
+        _ => TargetError::new(
+            FailureReason::Protocol,
             format!("failed to {doing}: MySQL returned an unexpected response"),
         ),
     }
@@ -68,26 +68,26 @@ fn of_connection(error: &Error, doing: &str) -> Failure {
 
 /// Returns the failure reason, whether the error affects every data subject of the batch, and a
 /// message.
-fn meaning(error: &ServerError) -> (Reason, bool, String) {
+fn meaning(error: &ServerError) -> (FailureReason, bool, String) {
     let (reason, whole, words) = match error.code {
         1045 | 1129 | 1130 | 1251 | 1698 | 1820 | 1862 | 3118 | 3159 | 4151 => (
-            Reason::Credentials,
+            FailureReason::Credentials,
             true,
             "the server rejected the login. Check the user name and password in the target's URL",
         ),
         1040 | 1203 | 1226 => (
-            Reason::Unreachable,
+            FailureReason::Unreachable,
             true,
             "the server has reached a connection limit",
         ),
         1049 => (
-            Reason::Missing,
+            FailureReason::Missing,
             true,
             "the database does not exist. Correct the target's URL",
         ),
-        1051 | 1054 | 1146 => (Reason::Missing, true, "a table or column does not exist"),
+        1051 | 1054 | 1146 => (FailureReason::Missing, true, "a table or column does not exist"),
         1044 | 1142 | 1143 | 1227 | 1370 => (
-            Reason::Refused,
+            FailureReason::Refused,
             true,
             "the database user lacks a privilege. Grant the privileges listed in docs/targets/mysql.md",
         ),
@@ -108,46 +108,46 @@ fn meaning(error: &ServerError) -> (Reason, bool, String) {
                  belong to other data subjects, or the table references itself, use `follow` and list the referencing column in \
                  clearColumns"
             );
-            return (Reason::Refused, false, words);
+            return (FailureReason::Refused, false, words);
         }
         1048 => (
-            Reason::Refused,
+            FailureReason::Refused,
             false,
             "a cleared column does not allow NULL. Set a replacement value in clearWith",
         ),
         1062 | 1586 => (
-            Reason::Refused,
+            FailureReason::Refused,
             false,
             "a duplicate value violates a unique index. Include {random} in the clearWith value",
         ),
         1264 | 1265 | 1292 | 1366 | 1406 | 1452 | 1525 | 3819 | 4025 => (
-            Reason::Refused,
+            FailureReason::Refused,
             false,
             "a clearWith value is not valid for its column",
         ),
         1205 | 1213 | 3058 | 3572 => (
-            Reason::Locked,
+            FailureReason::Locked,
             false,
             "another session holds a lock on the rows or the table",
         ),
         1317 | 1969 | 3024 => (
-            Reason::Timeout,
+            FailureReason::Timeout,
             false,
             "the statement timed out or was interrupted. Check that the columns used by the rules are indexed",
         ),
-        1290 | 1792 | 1836 => (Reason::Unreachable, true, "the server is read-only"),
+        1290 | 1792 | 1836 => (FailureReason::Unreachable, true, "the server is read-only"),
         3 | 28 | 1021 | 1026 | 1114 => (
-            Reason::Unreachable,
+            FailureReason::Unreachable,
             true,
             "the server's disk or the table is full, or a write to disk failed",
         ),
         1053 | 1077 | 1079 | 1158..=1161 | 1927 | 3169 => (
-            Reason::Unreachable,
+            FailureReason::Unreachable,
             true,
             "the server is shutting down or closed the connection",
         ),
-        _ if error.state.starts_with("45") => (Reason::Refused, false, "a trigger raised an error"),
-        _ => (Reason::Refused, false, "MySQL rejected the statement"),
+        _ if error.state.starts_with("45") => (FailureReason::Refused, false, "a trigger raised an error"),
+        _ => (FailureReason::Refused, false, "MySQL rejected the statement"),
     };
     (reason, whole, words.to_owned())
 }

@@ -9,7 +9,7 @@ use super::connection::{Connection, Server};
 use super::fault::{fault, late};
 use super::legacy_text;
 use domicile_erasure::halving::Fault;
-use domicile_ledger::model::{Finding, Weight};
+use domicile_ledger::model::{Finding, Severity};
 
 /// The rotation interval to assume if it cannot be observed. It is also the minimum while there is
 /// only one file.
@@ -139,8 +139,8 @@ impl Logs {
         };
         let detail =
             format!("the server never purges its binary logs, which contain erased rows: {remedy}");
-        let finding = Finding::new(Weight::LeavesOut, detail).about("binary logs");
-        Some(finding.legacy_detail(legacy_text::binary_logs(remedy)))
+        let finding = Finding::new(Severity::Omission, detail).with_object("binary logs");
+        Some(finding.with_legacy_detail(legacy_text::binary_logs(remedy)))
     }
 
     /// Returns advice on how to purge the logs sooner, if the server rotates them rarely.
@@ -262,7 +262,7 @@ mod tests {
         ] {
             let finding = logs(&[setting], Facts::default()).omission().unwrap();
             assert_eq!(finding.name(), "binary logs");
-            assert!(finding.is_called(text), "{finding:?}");
+            assert!(finding.matches_acceptance(text), "{finding:?}");
         }
     }
 

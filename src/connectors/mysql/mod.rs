@@ -45,7 +45,7 @@ use domicile_erasure::connector::{
 };
 use domicile_erasure::export::{ExportWriter, TableColumns};
 use domicile_erasure::halving::{Answers, Fault, Person, sort_out};
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::Target;
 
@@ -142,7 +142,7 @@ impl MySql {
             return false;
         };
         if fault.broken {
-            return kept && fault.failure.reason != Reason::Timeout && !fault.failure.perhaps_done;
+            return kept && fault.failure.reason != FailureReason::Timeout && !fault.failure.maybe_applied;
         }
         if connection
             .run("ROLLBACK", "roll back the transaction")
@@ -167,7 +167,7 @@ impl MySql {
             let detail = format!(
                 "referencedBy requires that the database user can see all foreign keys, to check whether a row is shared: {grant}"
             );
-            return Err(Fault::whole(Failure::new(Reason::Refused, detail)));
+            return Err(Fault::whole(TargetError::new(FailureReason::Refused, detail)));
         }
         self.resolve(connection, Duration::ZERO, Vec::new()).await
     }
@@ -201,7 +201,7 @@ impl Connector for MySql {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Answer<Evidence>, Failure>> {
+    ) -> BoxFuture<'a, Result<Answer<Evidence>, TargetError>> {
         self.erase_all(subjects).boxed()
     }
 
@@ -209,7 +209,7 @@ impl Connector for MySql {
         &'a self,
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
-    ) -> BoxFuture<'a, Result<Answer<Presence>, Failure>> {
+    ) -> BoxFuture<'a, Result<Answer<Presence>, TargetError>> {
         self.probe_all(subjects, erased).boxed()
     }
 
@@ -217,18 +217,18 @@ impl Connector for MySql {
         &'a self,
         subject: Subject<'a>,
         to: &'a mut dyn ExportWriter,
-    ) -> BoxFuture<'a, Result<Evidence, Failure>> {
+    ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
         self.export_all(subject, to).boxed()
     }
 
     fn table_columns<'a>(
         &'a self,
         tables: &'a [String],
-    ) -> BoxFuture<'a, Result<Vec<TableColumns>, Failure>> {
+    ) -> BoxFuture<'a, Result<Vec<TableColumns>, TargetError>> {
         self.read_table_columns(tables).boxed()
     }
 
-    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, Failure>> {
+    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
         self.look_at_rules().boxed()
     }
 

@@ -14,7 +14,7 @@ use super::shared_rows::Locking;
 use super::{BATCH, MySql};
 use domicile_erasure::connector::{Answer, Presence, Residue, Subject, residue_or_assumed};
 use domicile_erasure::halving::{Fault, Person, finished};
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::Evidence;
 
 /// The time after which a commit is on disk, whatever `innodb_flush_log_at_trx_commit` is.
@@ -28,7 +28,7 @@ impl MySql {
         &self,
         subjects: &[Subject<'_>],
         erased: &[Evidence],
-    ) -> Result<Answer<Presence>, Failure> {
+    ) -> Result<Answer<Presence>, TargetError> {
         let (people, mut answers) = self.people(subjects);
         for batch in people.chunks(BATCH) {
             let mut slot = self.prober.lock().await;
@@ -102,12 +102,12 @@ impl MySql {
         logs: &Logs,
         erased: Option<&Evidence>,
         now: Timestamp,
-    ) -> Result<Presence, Failure> {
+    ) -> Result<Presence, TargetError> {
         let says = |name: &str| erased.and_then(|e| e.0.get(name)?.as_str());
         if says(SERVER).is_some_and(|id| id != server.id()) {
             let words = "failed to verify the erasure: the target's URL now leads to a different server than the one that ran the \
              erasure. The erasure must be repeated";
-            return Err(Failure::new(Reason::Protocol, words));
+            return Err(TargetError::new(FailureReason::Protocol, words));
         }
         let mut said = Map::new();
         said.insert("readAt".into(), json!(now));

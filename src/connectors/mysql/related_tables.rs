@@ -18,7 +18,7 @@ use domicile_erasure::cascade_export::{self, CascadeExport};
 use domicile_erasure::coverage;
 use domicile_erasure::halving::Fault;
 use domicile_erasure::rule_graph::{ReadAccess, RuleGraph};
-use domicile_ledger::model::{Finding, Weight};
+use domicile_ledger::model::{Finding, Severity};
 
 /// How long erasures reuse the foreign keys of unlisted tables. MariaDB opens every table of a database to list them.
 pub(super) const FOREIGN_KEYS_MAX_AGE: Duration = Duration::from_secs(60);
@@ -161,14 +161,14 @@ impl MySql {
                     "failed to check whether rows are shared, because the database user cannot read the referencing table {table}: GRANT \
                      SELECT ({columns}) ON {table}"
                 );
-                findings.push(Finding::new(Weight::Fails, detail));
+                findings.push(Finding::new(Severity::Blocking, detail));
             }
         }
         if let Some(grant) = self.missing_catalog_grant(connection).await? {
             let detail = format!(
                 "the coverage scan and exports miss any table whose foreign keys the database user cannot see: {grant}"
             );
-            findings.push(Finding::new(Weight::Advice, detail));
+            findings.push(Finding::new(Severity::Advice, detail));
         }
         Ok(findings)
     }

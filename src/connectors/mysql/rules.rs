@@ -15,7 +15,7 @@ use domicile_erasure::cascade_export::CascadeRule;
 use domicile_erasure::enums::check_enum_label;
 use domicile_erasure::joins::{self, Exclusions, Join, RuleJoins};
 use domicile_erasure::rule_graph::{Listed, RuleGraph};
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// The storage engines that can roll back a partial erasure.
 const WITH_TRANSACTIONS: [&str; 4] = ["InnoDB", "ROCKSDB", "TokuDB", "ndbcluster"];
@@ -86,7 +86,7 @@ pub fn understand(
     rules: &[TableErasure],
     seen: &Catalogue,
     database: &str,
-) -> Result<Vec<Rule>, Failure> {
+) -> Result<Vec<Rule>, TargetError> {
     let mut understood = Vec::with_capacity(rules.len());
     for rule in rules {
         let name = name(&rule.table, database);
@@ -124,7 +124,7 @@ pub fn cascade_rule(
     cascade: &CascadeRule,
     seen: &Catalogue,
     database: &str,
-) -> Result<Rule, Failure> {
+) -> Result<Rule, TargetError> {
     let name = name(&cascade.name, database);
     let table = seen.tables.get(&name).ok_or_else(|| missing(&name))?;
     let mut rule = Rule {
@@ -152,7 +152,7 @@ fn check_links(
     rules: &[Rule],
     seen: &Catalogue,
     database: &str,
-) -> Result<(), Failure> {
+) -> Result<(), TargetError> {
     let own = seen.tables.get(&name(&wanted.table, database));
     for way in &rule.follows {
         let other = way.rules.first().and_then(|at| rules.get(*at));
@@ -183,7 +183,7 @@ fn check_links(
 
 /// Rejects rules that write different values to the same column, because one rule would take the
 /// other's replacement for personal data.
-fn refuse_quarrels(rules: &[Rule]) -> Result<(), Failure> {
+fn refuse_quarrels(rules: &[Rule]) -> Result<(), TargetError> {
     for (at, rule) in rules.iter().enumerate() {
         let others = rules
             .iter()
@@ -205,11 +205,11 @@ fn refuse_quarrels(rules: &[Rule]) -> Result<(), Failure> {
     Ok(())
 }
 
-fn refused(words: String) -> Failure {
-    Failure::new(Reason::Refused, words)
+fn refused(words: String) -> TargetError {
+    TargetError::new(FailureReason::Refused, words)
 }
 
-fn missing((schema, table): &Name) -> Failure {
+fn missing((schema, table): &Name) -> TargetError {
     let words = if schema.is_empty() {
         format!(
             "no database is specified for table {table}: append the database name to the target's URL, or write DATABASE.{table} in the \
@@ -221,22 +221,22 @@ fn missing((schema, table): &Name) -> Failure {
              its rule in the workflow (names are matched exactly and are case-sensitive)"
         )
     };
-    Failure::new(Reason::Missing, words)
+    TargetError::new(FailureReason::Missing, words)
 }
 
 /// Looks up a column, and fails if it is not in the catalog.
-fn facts<'t>(name: &str, table: &'t Table, column: &str) -> Result<&'t Facts, Failure> {
+fn facts<'t>(name: &str, table: &'t Table, column: &str) -> Result<&'t Facts, TargetError> {
     table.columns.get(column).ok_or_else(|| {
         let words = format!(
             "the database user can see no column {column} in table {name}: correct the rule in the workflow (names are matched exactly), \
              or grant access to the column"
         );
-        Failure::new(Reason::Missing, words)
+        TargetError::new(FailureReason::Missing, words)
     })
 }
 
 /// Checks that rows can be erased from the table verifiably, and that the rule has a condition.
-fn check_table(rule: &TableErasure, table: &Table) -> Result<(), Failure> {
+fn check_table(rule: &TableErasure, table: &Table) -> Result<(), TargetError> {
     let name = &rule.table;
     match table.kind.as_str() {
         "BASE TABLE" => {}
@@ -277,7 +277,7 @@ fn check_table(rule: &TableErasure, table: &Table) -> Result<(), Failure> {
 
 /// Returns a table's primary key columns, sorted by name. Fails if there are none, or if one cannot
 /// be compared exactly.
-fn key(name: &str, table: &Table) -> Result<Vec<(String, Kind)>, Failure> {
+fn key(name: &str, table: &Table) -> Result<Vec<(String, Kind)>, TargetError> {
     let key = table.columns.iter().filter(|(_, facts)| facts.in_key);
     let mut key: Vec<_> = key
         .map(|(column, f)| (column.clone(), f.kind.clone()))
@@ -297,7 +297,7 @@ fn understand_one(
     rule: &TableErasure,
     table: &Table,
     (schema, short): &Name,
-) -> Result<Rule, Failure> {
+) -> Result<Rule, TargetError> {
     check_table(rule, table)?;
     let name = &rule.table;
     let mut columns = Vec::with_capacity(rule.columns.len());
@@ -341,13 +341,13 @@ fn understand_one(
         number: table.number,
         key: key(name, table)?,
         columns,
-        only: only.collect::<Result<_, Failure>>()?,
-        clears: clears.collect::<Result<_, Failure>>()?,
+        only: only.collect::<Result<_, TargetError>>()?,
+        clears: clears.collect::<Result<_, TargetError>>()?,
         ..Rule::default()
     })
 }
 
-fn clear(rule: &TableErasure, table: &Table, column: &str) -> Result<Clear, Failure> {
+fn clear(rule: &TableErasure, table: &Table, column: &str) -> Result<Clear, TargetError> {
     let name = &rule.table;
     let facts = facts(name, table, column)?;
     if facts.generated {

@@ -10,13 +10,13 @@ use super::connection::Connection;
 use super::related_tables::FOREIGN_KEYS_MAX_AGE;
 use super::rules::{graph, name};
 use domicile_erasure::export::TableColumns;
-use domicile_ledger::failure::Failure;
+use domicile_ledger::failure::TargetError;
 
 impl MySql {
     pub(super) async fn read_table_columns(
         &self,
         more_tables: &[String],
-    ) -> Result<Vec<TableColumns>, Failure> {
+    ) -> Result<Vec<TableColumns>, TargetError> {
         let application = "domicile-rights-catalog";
         let mut connection = Connection::open(&self.credentials, &self.limits, application).await?;
         let database = connection.database.clone();

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::connection::{Connection, Refusal, understand};
 use super::stream::{Means, Stream};
 use super::subjects::matches;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 const NO_STREAM: u32 = 10059;
 const NO_MESSAGE: u32 = 10037;
@@ -99,13 +99,13 @@ impl Erased {
 
 impl Connection {
     /// Fetches the configuration and state of the target's stream.
-    pub async fn about(&self) -> Result<Stream, Failure> {
+    pub async fn about(&self) -> Result<Stream, TargetError> {
         let answer = self.ask(&self.question("INFO"), &json!({})).await?;
         answer.map_err(|e| self.refused(e, "get stream info"))
     }
 
     /// Lists all streams of the account.
-    pub async fn streams(&self) -> Result<Vec<Stream>, Failure> {
+    pub async fn streams(&self) -> Result<Vec<Stream>, TargetError> {
         let mut all = Vec::new();
         loop {
             let from = json!({"offset": all.len()});
@@ -122,7 +122,7 @@ impl Connection {
 
     /// Calls `visit` for every subject that matches `filter` and has messages. A subject may be
     /// visited more than once.
-    pub async fn subjects(&self, filter: &str, mut show: impl FnMut(&str)) -> Result<(), Failure> {
+    pub async fn subjects(&self, filter: &str, mut show: impl FnMut(&str)) -> Result<(), TargetError> {
         let mut offset = 0;
         loop {
             let from = json!({"subjects_filter": filter, "offset": offset});
@@ -141,21 +141,21 @@ impl Connection {
     }
 
     /// Returns whether any message matches `filter`.
-    pub async fn has(&self, filter: &str) -> Result<bool, Failure> {
+    pub async fn has(&self, filter: &str) -> Result<bool, TargetError> {
         let last = json!({"last_by_subj": filter});
         let found: Option<IgnoredAny> = self.find(&last).await?;
         Ok(found.is_some())
     }
 
     /// Returns the subject of the last message that matches `filter`.
-    pub async fn last(&self, filter: &str) -> Result<Option<String>, Failure> {
+    pub async fn last(&self, filter: &str) -> Result<Option<String>, TargetError> {
         let last = json!({"last_by_subj": filter});
         let found: Option<Message> = self.find(&last).await?;
         Ok(found.map(|message| message.subject))
     }
 
     /// Returns the first message that matches `filter`, starting at sequence number `start_seq`.
-    pub async fn next(&self, filter: &str, from: u64) -> Result<Option<Whole>, Failure> {
+    pub async fn next(&self, filter: &str, from: u64) -> Result<Option<Whole>, TargetError> {
         let next = json!({"next_by_subj": filter, "seq": from});
         let found: Option<Whole> = self.find(&next).await?;
         match found {
@@ -165,11 +165,11 @@ impl Connection {
     }
 
     /// Erases all messages that match `filter`.
-    pub async fn erase(&self, filter: &str, means: Means) -> Result<Erased, Failure> {
+    pub async fn erase(&self, filter: &str, means: Means) -> Result<Erased, TargetError> {
         let mut erased = Erased::default();
         match self.erase_counting(filter, means, &mut erased).await {
             Ok(()) => Ok(erased),
-            Err(failure) if erased.all() > 0 => Err(failure.perhaps_done()),
+            Err(failure) if erased.all() > 0 => Err(failure.mark_maybe_applied()),
             Err(failure) => Err(failure),
         }
     }
@@ -179,9 +179,9 @@ impl Connection {
         filter: &str,
         means: Means,
         erased: &mut Erased,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), TargetError> {
         let mut from = 1;
-        let mut refused: Option<(u64, Failure)> = None;
+        let mut refused: Option<(u64, TargetError)> = None;
         while means.delete && (erased.deleted < MOST || !means.purge) {
             let next = json!({"next_by_subj": filter, "seq": from});
             let Some(message) = self.find::<Message>(&next).await? else {
@@ -219,7 +219,7 @@ impl Connection {
 
     /// Sends each request that an erasure needs, in a form that matches no message. Returns the
     /// errors of those that the user may not send.
-    pub async fn try_rights(&self, nobody: &str) -> Result<Vec<Failure>, Failure> {
+    pub async fn try_rights(&self, nobody: &str) -> Result<Vec<TargetError>, TargetError> {
         let mut refused = Vec::new();
         for (question, of) in [
             ("MSG.GET", json!({"last_by_subj": nobody})),
@@ -229,14 +229,14 @@ impl Connection {
         ] {
             match self.ask::<IgnoredAny>(&self.question(question), &of).await {
                 Ok(_) => {}
-                Err(failure) if failure.reason == Reason::Refused => refused.push(failure),
+                Err(failure) if failure.reason == FailureReason::Refused => refused.push(failure),
                 Err(failure) => return Err(failure),
             }
         }
         Ok(refused)
     }
 
-    async fn find<M: DeserializeOwned>(&self, which: &Value) -> Result<Option<M>, Failure> {
+    async fn find<M: DeserializeOwned>(&self, which: &Value) -> Result<Option<M>, TargetError> {
         let question = self.question("MSG.GET");
         match self.ask::<Found<M>>(&question, which).await? {
             Ok(found) => Ok(Some(found.message)),
@@ -249,35 +249,35 @@ impl Connection {
         format!("STREAM.{what}.{}", self.stream)
     }
 
-    fn refused(&self, error: Refusal, doing: &str) -> Failure {
+    fn refused(&self, error: Refusal, doing: &str) -> TargetError {
         api_failure(&self.stream, error, doing)
     }
 }
 
 /// Converts an error of the JetStream API. `legacy_text::unlisted_streams` expects the error code at the end of the message.
-pub fn api_failure(stream: &str, error: Refusal, doing: &str) -> Failure {
+pub fn api_failure(stream: &str, error: Refusal, doing: &str) -> TargetError {
     if error.err_code == NO_STREAM {
         let words = format!(
             "JetStream stream {stream} does not exist; create it or correct the stream name in the workflow"
         );
-        return Failure::new(Reason::Missing, words);
+        return TargetError::new(FailureReason::Missing, words);
     }
     if error.code == 503 {
         let words = format!(
             "failed to {doing} (target stream {stream}): JetStream is unavailable or not enabled for the NATS user's account"
         );
-        return Failure::new(Reason::Unreachable, words);
+        return TargetError::new(FailureReason::Unreachable, words);
     }
     let words = format!(
         "failed to {doing} (target stream {stream}): JetStream returned error code {}",
         error.err_code
     );
-    Failure::new(Reason::Refused, words)
+    TargetError::new(FailureReason::Refused, words)
 }
 
 /// Returns the error for a message that does not match the filter, and may thus belong to another
 /// data subject.
-fn another() -> Failure {
+fn another() -> TargetError {
     let words = "the NATS server returned a message that does not match the subject filter; NATS 2.9 or later is required";
-    Failure::new(Reason::Protocol, words)
+    TargetError::new(FailureReason::Protocol, words)
 }

@@ -24,7 +24,7 @@ use super::Nats;
 use super::address::{Address, Login};
 use domicile_buckets::tls::{BESIDE_URL, tls_failure};
 use domicile_erasure::credentials::url_and_authority;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// A connection to a NATS server. Clones share the connection.
 #[derive(Clone)]
@@ -80,7 +80,7 @@ impl Hindrances {
         }
     }
 
-    fn of(&self, subject: &str) -> Option<Failure> {
+    fn of(&self, subject: &str) -> Option<TargetError> {
         if self.broken {
             return Some(broken());
         }
@@ -94,15 +94,15 @@ impl Hindrances {
         } else {
             return None;
         };
-        Some(Failure::new(Reason::Refused, words))
+        Some(TargetError::new(FailureReason::Refused, words))
     }
 }
 
 impl Nats {
     /// Opens a new connection with the target's current credentials.
-    pub(super) async fn connect(&self) -> Result<Connection, Failure> {
+    pub(super) async fn connect(&self) -> Result<Connection, TargetError> {
         let (url, ca) = url_and_authority(&self.credentials)?;
-        let setup = |words: &str| Failure::new(Reason::Credentials, words);
+        let setup = |words: &str| TargetError::new(FailureReason::Credentials, words);
         let address = Address::understand(&url).ok_or_else(|| {
             setup(
                 "failed to parse the NATS URL: expected nats://USER:PASSWORD@HOST:PORT or tls://…, with special characters in the \
@@ -164,7 +164,7 @@ impl Connection {
         &self,
         question: &str,
         of: &Value,
-    ) -> Result<Result<T, Refusal>, Failure> {
+    ) -> Result<Result<T, Refusal>, TargetError> {
         match self.ask_text(question, of).await? {
             Ok(text) => understand(&text).map(Ok),
             Err(refusal) => Ok(Err(refusal)),
@@ -176,7 +176,7 @@ impl Connection {
         &self,
         question: &str,
         of: &Value,
-    ) -> Result<Result<Bytes, Refusal>, Failure> {
+    ) -> Result<Result<Bytes, Refusal>, TargetError> {
         let subject = format!("$JS.API.{question}");
         let mut hindrances = self.hindrances.clone();
         let request = Request::new()
@@ -197,62 +197,62 @@ impl Connection {
 }
 
 /// Parses a JSON response.
-pub fn understand<'a, T: Deserialize<'a>>(text: &'a [u8]) -> Result<T, Failure> {
+pub fn understand<'a, T: Deserialize<'a>>(text: &'a [u8]) -> Result<T, TargetError> {
     let strange = |_| {
-        Failure::new(
-            Reason::Protocol,
+        TargetError::new(
+            FailureReason::Protocol,
             "failed to parse the JetStream API response",
         )
     };
     serde_json::from_slice(text).map_err(strange)
 }
 
-fn unconnected(error: ConnectErrorKind, timeout: Duration) -> Failure {
+fn unconnected(error: ConnectErrorKind, timeout: Duration) -> TargetError {
     let (reason, words) = match error {
         ConnectErrorKind::AuthorizationViolation | ConnectErrorKind::Authentication => (
-            Reason::Credentials,
+            FailureReason::Credentials,
             "NATS authentication failed: the server rejected the username and password or the token in the URL",
         ),
         ConnectErrorKind::Tls => (
-            Reason::Credentials,
+            FailureReason::Credentials,
             "the NATS server offers no TLS; enable TLS on the server, or use a nats:// URL",
         ),
         ConnectErrorKind::Configuration | ConnectErrorKind::ServerParse => (
-            Reason::Credentials,
+            FailureReason::Credentials,
             "the NATS client rejected the URL as invalid",
         ),
         ConnectErrorKind::TimedOut => return silence(timeout),
-        _ => (Reason::Unreachable, "failed to connect to the NATS server"),
+        _ => (FailureReason::Unreachable, "failed to connect to the NATS server"),
     };
-    Failure::new(reason, words)
+    TargetError::new(reason, words)
 }
 
-fn unanswered(error: RequestErrorKind, timeout: Duration) -> Failure {
+fn unanswered(error: RequestErrorKind, timeout: Duration) -> TargetError {
     match error {
         RequestErrorKind::TimedOut => {
             let seconds = timeout.as_secs_f32();
             let message = format!("timed out after {seconds}s waiting for a JetStream response");
-            Failure::new(Reason::Timeout, message)
+            TargetError::new(FailureReason::Timeout, message)
         }
-        RequestErrorKind::NoResponders => Failure::new(
-            Reason::Unreachable,
+        RequestErrorKind::NoResponders => TargetError::new(
+            FailureReason::Unreachable,
             "JetStream is not enabled or not ready on the NATS server (no responders)",
         ),
         _ => broken(),
     }
 }
 
-fn broken() -> Failure {
-    Failure::new(
-        Reason::Unreachable,
+fn broken() -> TargetError {
+    TargetError::new(
+        FailureReason::Unreachable,
         "lost the connection to the NATS server",
     )
 }
 
-fn silence(timeout: Duration) -> Failure {
+fn silence(timeout: Duration) -> TargetError {
     let seconds = timeout.as_secs_f32();
     let message = format!("timed out after {seconds:.1}s connecting to the NATS server");
-    Failure::new(Reason::Unreachable, message)
+    TargetError::new(FailureReason::Unreachable, message)
 }
 
 #[cfg(test)]
@@ -269,7 +269,7 @@ mod tests {
             "Permissions Violation for Publish to \"{purge}\""
         )));
         let failure = hindrances.of(purge).unwrap();
-        assert_eq!(failure.reason, Reason::Refused);
+        assert_eq!(failure.reason, FailureReason::Refused);
         assert!(failure.detail.contains(purge));
         assert_eq!(hindrances.of("$JS.API.STREAM.INFO.ORDERS"), None);
         hindrances.take(&said(
@@ -278,7 +278,7 @@ mod tests {
         assert!(hindrances.of("$JS.API.STREAM.INFO.ORDERS").is_some());
         hindrances.take(&Event::Disconnected);
         let failure = hindrances.of(purge).unwrap();
-        assert_eq!(failure.reason, Reason::Unreachable);
+        assert_eq!(failure.reason, FailureReason::Unreachable);
     }
 
     #[test]
@@ -292,10 +292,10 @@ mod tests {
         let finding = finding_after("Permissions Violation for Publish to \"$JS.API.STREAM.LIST\"");
         let earlier = "whether other streams copy this one can't be seen: the server doesn't let the URL's user ask \
             $JS.API.STREAM.LIST: allow it to publish there";
-        assert!(finding.is_called(earlier), "{finding:?}");
+        assert!(finding.matches_acceptance(earlier), "{finding:?}");
         let finding = finding_after("Permissions Violation for Subscription to \"_INBOX.x.*\"");
         let earlier = "whether other streams copy this one can't be seen: the server doesn't let the URL's user hear answers: allow \
             it to subscribe to _INBOX.>";
-        assert!(finding.is_called(earlier), "{finding:?}");
+        assert!(finding.matches_acceptance(earlier), "{finding:?}");
     }
 }

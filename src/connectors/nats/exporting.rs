@@ -14,7 +14,7 @@ use super::subjects::matches;
 use domicile_erasure::connector::Subject;
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::plain::{PIECE, content, text_or_bytes};
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::Evidence;
 
 impl Nats {
@@ -22,7 +22,7 @@ impl Nats {
         &self,
         subject: Subject<'_>,
         to: &mut dyn ExportWriter,
-    ) -> Result<Evidence, Failure> {
+    ) -> Result<Evidence, TargetError> {
         let (connection, stream) = self.open(&mut None).await?;
         let at = Timestamp::now();
         let mut people = self.people(&connection, &[subject]).await?;
@@ -58,12 +58,12 @@ impl Nats {
         Ok(Evidence(evidence))
     }
 
-    async fn hand_on(&self, message: Whole, to: &mut dyn ExportWriter) -> Result<(), Failure> {
+    async fn hand_on(&self, message: Whole, to: &mut dyn ExportWriter) -> Result<(), TargetError> {
         let decoded = |text: &str| {
             let words =
                 "failed to decode a JetStream message: its payload or headers are not valid base64";
             let bytes = BASE64_STANDARD.decode(text);
-            bytes.map_err(|_| Failure::new(Reason::Protocol, words))
+            bytes.map_err(|_| TargetError::new(FailureReason::Protocol, words))
         };
         let mut record = Map::new();
         record.insert("sequence".into(), json!(message.seq));

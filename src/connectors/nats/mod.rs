@@ -32,7 +32,7 @@ use domicile_erasure::connector::{
     Answer, Connector, Limits, Presence, Residue, Subject, residue_of, residue_or_assumed,
 };
 use domicile_erasure::export::ExportWriter;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::Target;
 
@@ -61,7 +61,7 @@ pub struct Nats {
 }
 
 /// A data subject's NATS subject filters, or the error that prevented building them.
-type Person = Result<Filters, Failure>;
+type Person = Result<Filters, TargetError>;
 
 impl Nats {
     /// Creates the connector without connecting. Fails if a subject template is invalid.
@@ -87,7 +87,7 @@ impl Nats {
 
     /// Takes the cached connection out of `slot`, or connects, and then fetches and validates the
     /// stream's current state.
-    async fn open(&self, slot: &mut Option<Connection>) -> Result<(Connection, Stream), Failure> {
+    async fn open(&self, slot: &mut Option<Connection>) -> Result<(Connection, Stream), TargetError> {
         let mut kept = slot.take().filter(Connection::is_whole);
         loop {
             let fresh = kept.is_none();
@@ -102,7 +102,7 @@ impl Nats {
                     return Ok((connection, stream));
                 }
                 // The server may have restarted since the last use.
-                Err(e) if !fresh && e.reason == Reason::Unreachable => {}
+                Err(e) if !fresh && e.reason == FailureReason::Unreachable => {}
                 Err(e) => return Err(e),
             }
         }
@@ -110,7 +110,7 @@ impl Nats {
 
     /// Fails if a rule's subject cannot occur in the stream, because every data subject would then
     /// appear to be erased.
-    fn check_subjects(&self, stream: &Stream) -> Result<(), Failure> {
+    fn check_subjects(&self, stream: &Stream) -> Result<(), TargetError> {
         let Some(kept) = stream.kept_subjects() else {
             return Ok(());
         };
@@ -120,8 +120,8 @@ impl Nats {
         }
         match self.subjects.untaken(&kept) {
             None => Ok(()),
-            Some(subject) => Err(Failure::new(
-                Reason::Missing,
+            Some(subject) => Err(TargetError::new(
+                FailureReason::Missing,
                 format!(
                     "the NATS subject {subject} matches none of the subjects of stream {} ({}); correct it in the workflow",
                     self.stream,
@@ -137,7 +137,7 @@ impl Nats {
         &self,
         connection: &Connection,
         subjects: &[Subject<'_>],
-    ) -> Result<Vec<Person>, Failure> {
+    ) -> Result<Vec<Person>, TargetError> {
         let of = |subject: &Subject<'_>| self.subjects.of(subject.identifiers);
         let mut people: Vec<Person> = subjects.iter().map(of).collect();
         let rules = self.subjects.rules.iter().enumerate();
@@ -173,7 +173,7 @@ impl Nats {
         Ok(people)
     }
 
-    async fn erase_all(&self, subjects: &[Subject<'_>]) -> Result<Answer<Evidence>, Failure> {
+    async fn erase_all(&self, subjects: &[Subject<'_>]) -> Result<Answer<Evidence>, TargetError> {
         let mut slot = self.eraser.lock().await;
         let (connection, stream) = self.open(&mut slot).await?;
         let means = stream.means()?;
@@ -186,7 +186,7 @@ impl Nats {
                 for (number, filter) in person? {
                     let erased = connection.erase(&filter, means).await;
                     let some = by_rule.iter().any(|erased| erased.all() > 0);
-                    let erased = erased.map_err(|f| if some { f.perhaps_done() } else { f })?;
+                    let erased = erased.map_err(|f| if some { f.mark_maybe_applied() } else { f })?;
                     if let Some(of) = by_rule.get_mut(number) {
                         of.deleted += erased.deleted;
                         of.purged += erased.purged;
@@ -197,7 +197,7 @@ impl Nats {
             .boxed()
         });
         // Some messages may have been erased before the error.
-        let erased = each(work.collect()).await.map_err(Failure::perhaps_done)?;
+        let erased = each(work.collect()).await.map_err(TargetError::mark_maybe_applied)?;
         keep(&mut slot, connection, &erased);
         let evidence = |by_rule: Vec<Erased>| self.evidence(&by_rule, &stream);
         Ok(erased.into_iter().map(|e| e.map(evidence)).collect())
@@ -225,7 +225,7 @@ impl Nats {
         &self,
         subjects: &[Subject<'_>],
         erased: &[Evidence],
-    ) -> Result<Answer<Presence>, Failure> {
+    ) -> Result<Answer<Presence>, TargetError> {
         let mut slot = self.prober.lock().await;
         let (connection, stream) = self.open(&mut slot).await?;
         let people = self.people(&connection, subjects).await?;
@@ -253,7 +253,7 @@ impl Nats {
     }
 
     /// Builds the probe result for a data subject without matching messages.
-    fn absent(&self, stream: &Stream, erased: Option<&Evidence>) -> Result<Presence, Failure> {
+    fn absent(&self, stream: &Stream, erased: Option<&Evidence>) -> Result<Presence, TargetError> {
         let now = Timestamp::now();
         let at = erased.and_then(|e| e.0.get(ERASED_AT)?.as_str()?.parse().ok());
         let since = at.map(|at: Timestamp| {
@@ -277,7 +277,7 @@ impl Nats {
             Left::Unknown => {
                 let words = "failed to verify the erasure: the time of the erasure was not recorded. The stream's files, replicas or \
                  sources may still hold the erased messages, so the erasure must be repeated";
-                return Err(Failure::new(Reason::Protocol, words));
+                return Err(TargetError::new(FailureReason::Protocol, words));
             }
             Left::Returning(again) => {
                 let evidence = Evidence(said);
@@ -293,15 +293,15 @@ impl Nats {
     /// Applies the timeout for a whole operation.
     async fn within<T>(
         &self,
-        work: impl Future<Output = Result<T, Failure>>,
-    ) -> Result<T, Failure> {
+        work: impl Future<Output = Result<T, TargetError>>,
+    ) -> Result<T, TargetError> {
         let done = tokio::time::timeout(self.limits.whole, work).await;
         done.unwrap_or_else(|_| {
             let words = format!(
                 "timed out after {}s searching the JetStream stream; use NATS subjects without wildcards where possible",
                 self.limits.whole.as_secs()
             );
-            Err(Failure::new(Reason::Timeout, words).perhaps_done())
+            Err(TargetError::new(FailureReason::Timeout, words).mark_maybe_applied())
         })
     }
 }
@@ -309,13 +309,13 @@ impl Nats {
 /// Runs the tasks with bounded concurrency, and returns their results in order. Stops at the first
 /// error that affects the whole target.
 async fn each<T>(
-    work: Vec<BoxFuture<'static, Result<T, Failure>>>,
-) -> Result<Vec<Result<T, Failure>>, Failure> {
+    work: Vec<BoxFuture<'static, Result<T, TargetError>>>,
+) -> Result<Vec<Result<T, TargetError>>, TargetError> {
     let mut answers = Vec::with_capacity(work.len());
     let mut running = futures::stream::iter(work).buffered(AT_ONCE);
     while let Some(answer) = running.next().await {
         match answer {
-            Err(failure) if failure.reason.is_of_target() => return Err(failure),
+            Err(failure) if failure.reason.is_target_wide() => return Err(failure),
             answer => answers.push(answer),
         }
     }
@@ -324,8 +324,8 @@ async fn each<T>(
 
 /// Caches a connection, unless a request was denied. The permission may be granted later, but this
 /// connection would remember the denial.
-fn keep<T>(slot: &mut Option<Connection>, connection: Connection, answers: &[Result<T, Failure>]) {
-    let refused = |a: &Result<T, Failure>| a.as_ref().is_err_and(|f| f.reason == Reason::Refused);
+fn keep<T>(slot: &mut Option<Connection>, connection: Connection, answers: &[Result<T, TargetError>]) {
+    let refused = |a: &Result<T, TargetError>| a.as_ref().is_err_and(|f| f.reason == FailureReason::Refused);
     if !answers.iter().any(refused) {
         *slot = Some(connection);
     }
@@ -335,7 +335,7 @@ impl Connector for Nats {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Answer<Evidence>, Failure>> {
+    ) -> BoxFuture<'a, Result<Answer<Evidence>, TargetError>> {
         self.within(self.erase_all(subjects)).boxed()
     }
 
@@ -343,7 +343,7 @@ impl Connector for Nats {
         &'a self,
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
-    ) -> BoxFuture<'a, Result<Answer<Presence>, Failure>> {
+    ) -> BoxFuture<'a, Result<Answer<Presence>, TargetError>> {
         self.within(self.probe_all(subjects, erased)).boxed()
     }
 
@@ -351,11 +351,11 @@ impl Connector for Nats {
         &'a self,
         subject: Subject<'a>,
         to: &'a mut dyn ExportWriter,
-    ) -> BoxFuture<'a, Result<Evidence, Failure>> {
+    ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
         self.within(self.export_all(subject, to)).boxed()
     }
 
-    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, Failure>> {
+    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
         self.look_at_rules().boxed()
     }
 

@@ -8,37 +8,37 @@ use super::connection::Connection;
 use super::stream::Stream;
 use crate::legacy_text;
 use domicile_erasure::connector::ASSUMED_DAYS;
-use domicile_ledger::failure::{Failure, Reason};
-use domicile_ledger::model::{Finding, Weight};
+use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::model::{Finding, Severity};
 
 impl Nats {
     /// Runs all checks on a dedicated connection.
-    pub(super) async fn look_at_rules(&self) -> Result<Vec<Finding>, Failure> {
+    pub(super) async fn look_at_rules(&self) -> Result<Vec<Finding>, TargetError> {
         let (connection, stream) = self.open(&mut None).await?;
         if let Err(never) = stream.means() {
-            return Ok(vec![Finding::new(Weight::Fails, never.detail)]);
+            return Ok(vec![Finding::new(Severity::Blocking, never.detail)]);
         }
         let nobody = format!("nobody.{}", rand::random::<u128>());
         let refused = connection.try_rights(&nobody).await?;
         let fails = refused
             .into_iter()
-            .map(|f| Finding::new(Weight::Fails, f.detail));
+            .map(|f| Finding::new(Severity::Blocking, f.detail));
         let mut findings: Vec<Finding> = fails.collect();
         if findings.is_empty() {
             findings.extend(self.look_for_anybody(&connection, &stream).await?);
         }
         let along = self.subjects.take_along().into_iter();
-        findings.extend(along.map(|words| Finding::new(Weight::Advice, words)));
+        findings.extend(along.map(|words| Finding::new(Severity::Advice, words)));
         match connection.streams().await {
             Ok(all) => findings.extend(look_at_copies(&stream, &all, &self.listed)),
-            Err(failure) if failure.reason == Reason::Refused => {
+            Err(failure) if failure.reason == FailureReason::Refused => {
                 findings.push(unlisted_streams(&self.stream, &failure));
             }
             Err(failure) => return Err(failure),
         }
         if stream.keeps_bytes() && self.residue.is_none() {
             findings.push(Finding::new(
-                Weight::Advice,
+                Severity::Advice,
                 format!(
                     "stream {} sets deny_delete, as every key-value bucket does, so erased messages remain on disk until JetStream \
                      removes their file block. Set residueDays to the number of days that this takes. Without residueDays, Domicile \
@@ -59,7 +59,7 @@ impl Nats {
         &self,
         connection: &Connection,
         stream: &Stream,
-    ) -> Result<Option<Finding>, Failure> {
+    ) -> Result<Option<Finding>, TargetError> {
         if stream.messages() == 0 {
             return Ok(None);
         }
@@ -81,14 +81,14 @@ impl Nats {
 }
 
 /// Reports that the server refused to list the account's streams.
-pub(super) fn unlisted_streams(stream: &str, failure: &Failure) -> Finding {
+pub(super) fn unlisted_streams(stream: &str, failure: &TargetError) -> Finding {
     let message = format!(
         "failed to check whether other streams mirror or source this stream: {}",
         failure.detail
     );
-    Finding::new(Weight::LeavesOut, message)
-        .about(format!("{stream}:copies"))
-        .legacy_detail(legacy_text::unlisted_streams(stream, &failure.detail))
+    Finding::new(Severity::Omission, message)
+        .with_object(format!("{stream}:copies"))
+        .with_legacy_detail(legacy_text::unlisted_streams(stream, &failure.detail))
 }
 
 /// Reports that no message in the stream has one of these subjects.
@@ -98,9 +98,9 @@ fn unmatched_subjects(stream: &str, subjects: &[&str]) -> Finding {
          subjects with 'nats stream subjects' and correct the workflow",
         subjects.join(" or ")
     );
-    Finding::new(Weight::LeavesOut, message)
-        .about(format!("{stream}:subjects"))
-        .legacy_detail(legacy_text::unmatched_subjects(stream, subjects))
+    Finding::new(Severity::Omission, message)
+        .with_object(format!("{stream}:subjects"))
+        .with_legacy_detail(legacy_text::unmatched_subjects(stream, subjects))
 }
 
 /// Reports streams that retain erased messages or can redeliver them, and that are not `listed` as
@@ -126,9 +126,9 @@ fn look_at_copies(stream: &Stream, all: &[Stream], listed: &[String]) -> Vec<Fin
     copies
         .chain(origins)
         .map(|(name, words, legacy)| {
-            Finding::new(Weight::LeavesOut, words)
-                .about(name)
-                .legacy_detail(legacy)
+            Finding::new(Severity::Omission, words)
+                .with_object(name)
+                .with_legacy_detail(legacy)
         })
         .collect()
 }
@@ -159,7 +159,7 @@ mod tests {
         let told = |listed: &[&str]| {
             let listed: Vec<String> = listed.iter().map(|l| (*l).to_owned()).collect();
             let findings = look_at_copies(&own, &all, &listed);
-            assert!(findings.iter().all(|f| f.weight == Weight::LeavesOut));
+            assert!(findings.iter().all(|f| f.severity == Severity::Omission));
             let names = findings.into_iter().map(|f| {
                 let words: Vec<&str> = f.detail.split(' ').collect();
                 let about = f.about.unwrap();
@@ -179,14 +179,14 @@ mod tests {
         let finding = look_at_copies(&upstream, &all, &[]).remove(0);
         let earlier =
             "stream S copies stream IN, and keeps who is erased here: make it a target, too";
-        assert!(finding.is_called(earlier), "{finding:?}");
+        assert!(finding.matches_acceptance(earlier), "{finding:?}");
         let finding = look_at_copies(&own, &all, &[]).remove(0);
         let earlier = "stream S copies stream IN, which keeps who is erased here, and may bring them back: make it a target, too";
-        assert!(finding.is_called(earlier), "{finding:?}");
+        assert!(finding.matches_acceptance(earlier), "{finding:?}");
         let finding = unmatched_subjects("S", &["a.{id}", "b.{id}"]);
         let earlier = "stream S has messages, and none of them has a subject such as a.{id} or b.{id}: see under which subjects they \
             are kept (nats stream subjects), since a mapping may append something, and correct the workflow";
-        assert!(finding.is_called(earlier), "{finding:?}");
+        assert!(finding.matches_acceptance(earlier), "{finding:?}");
         let error = Refusal {
             code: 400,
             err_code: 10003,
@@ -194,6 +194,6 @@ mod tests {
         let finding = unlisted_streams("S", &api_failure("S", error, "list streams"));
         let earlier = "whether other streams copy this one can't be seen: JetStream refused something of stream S with error 10003 \
             (while listing all streams)";
-        assert!(finding.is_called(earlier), "{finding:?}");
+        assert!(finding.matches_acceptance(earlier), "{finding:?}");
     }
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Time after which a write is on disk regardless of the server's `sync_interval`. Linux delays
 /// writeback for at most half as long.
@@ -163,7 +163,7 @@ impl Stream {
     }
 
     /// Returns the erasure methods to use, or an error if the stream's settings forbid erasure.
-    pub fn means(&self) -> Result<Means, Failure> {
+    pub fn means(&self) -> Result<Means, TargetError> {
         let Config {
             sealed,
             deny_delete,
@@ -176,8 +176,8 @@ impl Stream {
             } else {
                 "sets both deny_delete and deny_purge"
             };
-            return Err(Failure::new(
-                Reason::Refused,
+            return Err(TargetError::new(
+                FailureReason::Refused,
                 format!(
                     "cannot erase from stream {}: it {words}, and NATS does not allow that setting to be reverted. Copy the stream to a \
                      new one without the data subjects' messages",
@@ -199,11 +199,11 @@ impl Stream {
 
     /// Fails if the stream is a mirror that has lost contact with its origin, because its contents
     /// may be stale.
-    pub fn check_current(&self) -> Result<(), Failure> {
+    pub fn check_current(&self) -> Result<(), TargetError> {
         let lost = |link: &Link| !(0..SILENT).contains(&link.active);
         if self.mirror.as_ref().is_some_and(lost) {
-            return Err(Failure::new(
-                Reason::Unreachable,
+            return Err(TargetError::new(
+                FailureReason::Unreachable,
                 format!(
                     "mirror stream {} has lost contact with its origin stream, so its contents may be stale",
                     self.config.name

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use anyhow::ensure;
 
 use crate::templates::{Guard, Template, fill};
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::Identifiers;
 use domicile_ledger::spelling::trim;
 
@@ -108,7 +108,7 @@ impl Subjects {
 
     /// Returns the filters for one data subject. Fails if an identifier is missing, is invalid in a
     /// NATS subject, or could match another data subject's messages.
-    pub fn of(&self, identifiers: &Identifiers) -> Result<Filters, Failure> {
+    pub fn of(&self, identifiers: &Identifiers) -> Result<Filters, TargetError> {
         // With wildcard rules, an identifier that spans two tokens could match the tokens of
         // another data subject.
         let open = self.rules.iter().any(Rule::is_open);
@@ -183,12 +183,12 @@ fn closed(text: &str) -> String {
     text.split('.').map(token).collect::<Vec<_>>().join(".")
 }
 
-fn unusable(name: &str, what: &str) -> Failure {
+fn unusable(name: &str, what: &str) -> TargetError {
     let words = format!(
         "the request's {name} {what}, so it is not valid in a NATS subject or could match another data subject's messages; erase this \
          data subject from the stream manually"
     );
-    Failure::new(Reason::Identifier, words)
+    TargetError::new(FailureReason::Identifier, words)
 }
 
 /// Returns whether a NATS subject matches a filter.

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::fault::{answered, failure, odd};
 use super::server::NAME_HEADER;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// The result of a delete or update by query.
 #[derive(Debug, PartialEq, Eq)]
@@ -18,7 +18,7 @@ pub struct Deleted {
     /// Number of documents that were skipped because they changed after the search.
     pub conflicts: u64,
     /// The first other failure that left documents in place.
-    pub failure: Option<Failure>,
+    pub failure: Option<TargetError>,
 }
 
 /// One page of a scroll search.
@@ -81,7 +81,7 @@ pub fn task_of<'a>(listed: &'a Value, name: &str) -> Option<&'a str> {
 }
 
 /// Returns the document count per data subject from a complete search response.
-pub fn counts(answer: &Value, expected: usize, index: &str) -> Result<Vec<u64>, Failure> {
+pub fn counts(answer: &Value, expected: usize, index: &str) -> Result<Vec<u64>, TargetError> {
     is_whole(answer, index)?;
     let buckets = answer.pointer("/aggregations/people/buckets");
     let buckets = buckets.and_then(Value::as_array).map(Vec::as_slice);
@@ -98,7 +98,7 @@ pub fn counts(answer: &Value, expected: usize, index: &str) -> Result<Vec<u64>, 
 }
 
 /// Parses one page of a scroll search, and fails if the search was incomplete.
-pub fn portion(status: StatusCode, body: &[u8], index: &str) -> Result<Portion, Failure> {
+pub fn portion(status: StatusCode, body: &[u8], index: &str) -> Result<Portion, TargetError> {
     if !status.is_success() {
         answered(status, body, index)?;
     }
@@ -118,26 +118,26 @@ pub fn portion(status: StatusCode, body: &[u8], index: &str) -> Result<Portion, 
 }
 
 /// Fails unless the search ran to completion on every shard.
-fn is_whole(answer: &Value, index: &str) -> Result<(), Failure> {
+fn is_whole(answer: &Value, index: &str) -> Result<(), TargetError> {
     let shards = |name: &str| answer.pointer(&format!("/_shards/{name}"))?.as_u64();
     let (total, successful) = (shards("total"), shards("successful"));
     if total.is_none_or(|n| n == 0) || total != successful || shards("failed") != Some(0) {
         let words = format!("the search of index {index} did not succeed on all shards");
-        return Err(Failure::new(Reason::Unreachable, words));
+        return Err(TargetError::new(FailureReason::Unreachable, words));
     }
     if answer.get("timed_out") != Some(&Value::Bool(false))
         || answer.get("terminated_early") == Some(&Value::Bool(true))
     {
         let words =
             format!("the search of index {index} timed out or terminated early on the server");
-        return Err(Failure::new(Reason::Timeout, words));
+        return Err(TargetError::new(FailureReason::Timeout, words));
     }
     Ok(())
 }
 
 /// Parses the response to a delete or update by query. If some documents failed, the HTTP status is
 /// that of the first failure.
-pub fn deleted(status: StatusCode, body: &[u8], index: &str) -> Result<Deleted, Failure> {
+pub fn deleted(status: StatusCode, body: &[u8], index: &str) -> Result<Deleted, TargetError> {
     let answer: Option<Value> = serde_json::from_slice(body).ok();
     let failures = answer.as_ref().and_then(|a| a.get("failures")?.as_array());
     let (Some(answer), Some(failures)) = (&answer, failures) else {
@@ -146,7 +146,7 @@ pub fn deleted(status: StatusCode, body: &[u8], index: &str) -> Result<Deleted, 
                 index,
                 "it does not report the result of the delete or update by query",
             )
-            .perhaps_done()),
+            .mark_maybe_applied()),
             Err(failure) => Err(failure),
         };
     };
@@ -156,7 +156,7 @@ pub fn deleted(status: StatusCode, body: &[u8], index: &str) -> Result<Deleted, 
             index,
             "it does not report the result of the delete or update by query",
         )
-        .perhaps_done());
+        .mark_maybe_applied());
     };
     let failure = failures.first().map(|first| {
         let status = first.get("status").and_then(Value::as_u64);
@@ -174,7 +174,7 @@ pub fn deleted(status: StatusCode, body: &[u8], index: &str) -> Result<Deleted, 
         let words = format!(
             "the delete or update by query on index {index} was canceled or timed out on the server"
         );
-        Failure::new(Reason::Timeout, words)
+        TargetError::new(FailureReason::Timeout, words)
     });
     Ok(Deleted {
         conflicts,

@@ -16,7 +16,7 @@ use super::queries::{Query, any_of, people_per_query};
 use super::server::Server;
 use domicile_api::rights_targets::IndexErasure;
 use domicile_erasure::connector::Limits;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Keeps each request within the response timeout.
 const MOST: u64 = 10_000;
@@ -45,14 +45,14 @@ pub struct Clearing<'a> {
 impl Clearing<'_> {
     /// Counts each data subject's current documents, restricted to those that match `only` if it is
     /// set.
-    async fn count(&self, left: &[Left<'_>], only: Option<&Value>) -> Result<Vec<u64>, Failure> {
+    async fn count(&self, left: &[Left<'_>], only: Option<&Value>) -> Result<Vec<u64>, TargetError> {
         let queries: Vec<&Value> = left.iter().map(|one| &one.query.filter).collect();
         let primary = self.indices.by_segments;
         let counting = self.server.count(&self.rule.index, &queries, only, primary);
         counting.await
     }
 
-    async fn delete(&self, group: &[Left<'_>]) -> Result<Deleted, Failure> {
+    async fn delete(&self, group: &[Left<'_>]) -> Result<Deleted, TargetError> {
         let queries: Vec<&Value> = group.iter().map(|one| &one.query.filter).collect();
         let most = group.iter().map(|one| one.count).sum::<u64>().min(MOST);
         let (index, primary) = (&self.rule.index, self.indices.by_segments);
@@ -69,7 +69,7 @@ impl Clearing<'_> {
 
     /// Erases the documents of these data subjects. Returns the batch position and failure of each
     /// one whose documents remain.
-    pub async fn go(&self, mut left: Vec<Left<'_>>) -> Result<Vec<(usize, Failure)>, Failure> {
+    pub async fn go(&self, mut left: Vec<Left<'_>>) -> Result<Vec<(usize, TargetError)>, TargetError> {
         let begun = Instant::now();
         let mut failed = Vec::new();
         if !self.indices.blocked.is_empty() && !left.is_empty() {
@@ -79,7 +79,7 @@ impl Clearing<'_> {
             left.retain(|one| {
                 let blocked = counts.next().is_none_or(|count| count > 0);
                 if blocked {
-                    let failure = Failure::new(Reason::Refused, self.indices.blocked_words());
+                    let failure = TargetError::new(FailureReason::Refused, self.indices.blocked_words());
                     failed.push((one.place, failure));
                 }
                 !blocked
@@ -133,13 +133,13 @@ impl Clearing<'_> {
     }
 
     /// Explains why documents remain although the server reported no failure.
-    fn kept(&self, conflicts: u64) -> Failure {
+    fn kept(&self, conflicts: u64) -> TargetError {
         let index = &self.rule.index;
         if conflicts > 0 {
             let words = format!(
                 "failed to erase documents in index {index}: concurrent updates keep causing version conflicts"
             );
-            return Failure::new(Reason::Locked, words);
+            return TargetError::new(FailureReason::Locked, words);
         }
         if let Some(list) = &self.rule.take_out {
             let words = format!(
@@ -147,10 +147,10 @@ impl Clearing<'_> {
                  writing the elements again, or _source spells the identifier differently. Stop the writer, or submit the request again \
                  with the spelling that _source uses"
             );
-            return Failure::new(Reason::StillThere, words);
+            return TargetError::new(FailureReason::StillThere, words);
         }
-        Failure::new(
-            Reason::StillThere,
+        TargetError::new(
+            FailureReason::StillThere,
             format!(
                 "documents in index {index} reappeared after they were deleted; find and stop the application that writes them"
             ),

@@ -20,7 +20,7 @@ use domicile_buckets::http::MOST_BYTES;
 use domicile_erasure::connector::Subject;
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::plain::of_json;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::Evidence;
 
 /// Page sizes to try in order, as (documents, maximum bytes). If a page is too large, documents are
@@ -41,7 +41,7 @@ impl OpenSearch {
         &self,
         subject: Subject<'_>,
         to: &mut dyn ExportWriter,
-    ) -> Result<Evidence, Failure> {
+    ) -> Result<Evidence, TargetError> {
         let server = self.server(&self.prober)?;
         let all_indices = self.all_indices(&server).await?;
         let (people, failures) = self.people(&all_indices, &[subject]);
@@ -73,7 +73,7 @@ impl Handing<'_> {
         rule: &IndexErasure,
         query: &Query,
         primary: bool,
-    ) -> Result<u64, Failure> {
+    ) -> Result<u64, TargetError> {
         let (before, index) = (self.handed.len(), &rule.index);
         for (count, bytes) in PORTIONS {
             let filter = &query.filter;
@@ -91,7 +91,7 @@ impl Handing<'_> {
             "failed to export from index {index}: a document exceeds {} MiB; export it manually",
             MOST_BYTES >> 20
         );
-        Err(Failure::new(Reason::Refused, words))
+        Err(TargetError::new(FailureReason::Refused, words))
     }
 
     /// Exports this page and all following pages. Returns `false` if a page exceeded `max_bytes`.
@@ -101,7 +101,7 @@ impl Handing<'_> {
         query: &Query,
         portion: &mut Portion,
         bytes: usize,
-    ) -> Result<bool, Failure> {
+    ) -> Result<bool, TargetError> {
         let (all, mut seen, index) = (portion.all, 0, &rule.index);
         while !portion.documents.is_empty() {
             for document in std::mem::take(&mut portion.documents) {
@@ -128,7 +128,7 @@ impl Handing<'_> {
         rule: &IndexErasure,
         query: &Query,
         document: Document,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), TargetError> {
         let Document {
             index,
             id,
@@ -159,7 +159,7 @@ impl Handing<'_> {
             let words = format!(
                 "failed to export from index {index}: _source is disabled; export the documents manually"
             );
-            return Err(Failure::new(Reason::Refused, words));
+            return Err(TargetError::new(FailureReason::Refused, words));
         };
         record.insert("_id".into(), id.into());
         self.to.record(&index, &record.into()).await
@@ -168,10 +168,10 @@ impl Handing<'_> {
 
 /// Reports that the search matched a document in whose `_source` the data subject's element cannot
 /// be found.
-fn unseen(index: &str, list: &str) -> Failure {
+fn unseen(index: &str, list: &str) -> TargetError {
     let words = format!(
         "failed to export a document of index {index}: the search matched it, but the array {list} in _source does not contain the \
          identifier exactly as submitted. Export the document manually"
     );
-    Failure::new(Reason::Refused, words)
+    TargetError::new(FailureReason::Refused, words)
 }

@@ -5,42 +5,42 @@
 use reqwest::StatusCode;
 use serde_json::Value;
 
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Returns the JSON object of a successful response, or the failure that the response describes.
-pub fn answered(status: StatusCode, body: &[u8], index: &str) -> Result<Value, Failure> {
+pub fn answered(status: StatusCode, body: &[u8], index: &str) -> Result<Value, TargetError> {
     let answer: Option<Value> = serde_json::from_slice(body).ok();
     if !status.is_success() {
         let error = answer.as_ref().and_then(|a| a.get("error"));
         return Err(failure(status, error, index));
     }
     answer.filter(Value::is_object).ok_or_else(|| {
-        Failure::new(
-            Reason::Protocol,
+        TargetError::new(
+            FailureReason::Protocol,
             "the server at the target's URL did not return a JSON object; check that it is OpenSearch or Elasticsearch",
         )
     })
 }
 
 /// Returns the failure for a response that violates the API.
-pub fn odd(index: &str, what: &str) -> Failure {
+pub fn odd(index: &str, what: &str) -> TargetError {
     let words = format!("unexpected OpenSearch response for index {index}: {what}");
-    Failure::new(Reason::Protocol, words)
+    TargetError::new(FailureReason::Protocol, words)
 }
 
 /// Converts an error status and the response's `error` object to a failure.
-pub fn failure(status: StatusCode, error: Option<&Value>, index: &str) -> Failure {
+pub fn failure(status: StatusCode, error: Option<&Value>, index: &str) -> TargetError {
     let text = |pointer: &str| error.and_then(|e| e.pointer(pointer)?.as_str());
     let kinds = ["/type", "/root_cause/0/type", "/caused_by/type"].map(text);
     let is = |kind: &str| kinds.contains(&Some(kind));
     let (reason, words) = if status == StatusCode::UNAUTHORIZED {
         (
-            Reason::Credentials,
+            FailureReason::Credentials,
             "OpenSearch authentication failed: the server rejected the username or password in the URL".to_owned(),
         )
     } else if is("index_not_found_exception") {
         (
-            Reason::Missing,
+            FailureReason::Missing,
             format!(
                 "index, alias or data stream {index} does not exist; create it or correct the name in the workflow"
             ),
@@ -48,19 +48,19 @@ pub fn failure(status: StatusCode, error: Option<&Value>, index: &str) -> Failur
     } else if is("index_closed_exception") {
         let closed = text("/index").filter(|name| is_name(name)).unwrap_or(index);
         (
-            Reason::Refused,
+            FailureReason::Refused,
             format!(
                 "index {closed} is closed and cannot be searched; open or delete it, or change {index} in the rule to exclude it"
             ),
         )
     } else if is("cluster_block_exception") && status == StatusCode::FORBIDDEN {
         (
-            Reason::Refused,
+            FailureReason::Refused,
             format!("an index matching {index} is read-only; remove its index.blocks setting"),
         )
     } else if is("cluster_block_exception") && status == StatusCode::TOO_MANY_REQUESTS {
         (
-            Reason::Unreachable,
+            FailureReason::Unreachable,
             format!(
                 "failed to delete from index {index}: OpenSearch has blocked writes because a disk is nearly full; free up disk \
                 space"
@@ -68,7 +68,7 @@ pub fn failure(status: StatusCode, error: Option<&Value>, index: &str) -> Failur
         )
     } else if status == StatusCode::FORBIDDEN {
         (
-            Reason::Refused,
+            FailureReason::Refused,
             format!(
                 "the OpenSearch user is not authorized for this operation on index {index}; grant the permissions listed in \
                  docs/targets/opensearch.md"
@@ -76,28 +76,28 @@ pub fn failure(status: StatusCode, error: Option<&Value>, index: &str) -> Failur
         )
     } else if status == StatusCode::TOO_MANY_REQUESTS {
         (
-            Reason::Unreachable,
+            FailureReason::Unreachable,
             "OpenSearch is overloaded and rejected the API call (HTTP 429)".into(),
         )
     } else if status.is_server_error() {
         (
-            Reason::Unreachable,
+            FailureReason::Unreachable,
             format!("OpenSearch or a shard of index {index} is unavailable (HTTP {status})"),
         )
     } else if status.is_client_error() {
         (
-            Reason::Refused,
+            FailureReason::Refused,
             format!("OpenSearch rejected an API call for index {index} (HTTP {status})"),
         )
     } else {
         (
-            Reason::Protocol,
+            FailureReason::Protocol,
             format!(
                 "OpenSearch returned a redirect (HTTP {status}), and redirects are not followed; use the final URL in urlFrom"
             ),
         )
     };
-    Failure::new(reason, words)
+    TargetError::new(reason, words)
 }
 
 /// Returns whether text from the server has the form of an index or type name, and is therefore

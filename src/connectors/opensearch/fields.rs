@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value};
 
 use super::fault::is_name;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Maximum length of a Lucene term. Indexing a longer value fails.
 const LONGEST_TERM: usize = 32766;
@@ -246,8 +246,8 @@ pub fn of_all<'a>(
     name: &str,
     pattern: &str,
     found: impl Iterator<Item = (&'a str, Found)>,
-) -> Result<(Field, Vec<&'a str>), Failure> {
-    let refused = |words: String| Failure::new(Reason::Refused, words);
+) -> Result<(Field, Vec<&'a str>), TargetError> {
+    let refused = |words: String| TargetError::new(FailureReason::Refused, words);
     let (mut all, mut without): (Option<Field>, _) = (None, Vec::new());
     for (index, found) in found {
         let field = match found {
@@ -273,7 +273,7 @@ pub fn of_all<'a>(
         let words = format!(
             "index {pattern} has no field {name}; correct the field name in the workflow or add the field to the mapping"
         );
-        Failure::new(Reason::Missing, words)
+        TargetError::new(FailureReason::Missing, words)
     })?;
     Ok((field, without))
 }

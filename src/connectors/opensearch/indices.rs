@@ -13,7 +13,7 @@ use super::queries::of_kind;
 use super::server::Server;
 use crate::several::within;
 use domicile_api::rights_targets::IndexErasure;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// The combined settings and mappings of the indices that a rule covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub fn beginning(name: &str) -> &str {
 
 impl Indices {
     /// Reads the settings and mappings from the server.
-    pub async fn of(server: &Server, rule: &IndexErasure) -> Result<Self, Failure> {
+    pub async fn of(server: &Server, rule: &IndexErasure) -> Result<Self, TargetError> {
         let settings = server.settings(&rule.index).await?;
         let mut beginnings: Vec<&str> = names(rule).map(|name| beginning(name)).collect();
         beginnings.sort_unstable();
@@ -62,7 +62,7 @@ impl Indices {
         rule: &IndexErasure,
         settings: &Value,
         mappings: &Value,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, TargetError> {
         let none = Value::Null;
         let indices: BTreeMap<&str, &Value> = settings
             .as_object()
@@ -85,16 +85,16 @@ impl Indices {
             let of_elsewhere = is("index.xpack.ccr.following_index")
                 || text("index.plugins.replication.follower.leader_index").is_some();
             if of_elsewhere {
-                return Err(Failure::new(
-                    Reason::Refused,
+                return Err(TargetError::new(
+                    FailureReason::Refused,
                     format!(
                         "index {index} is a cross-cluster replication follower; use the URL of the leader cluster"
                     ),
                 ));
             }
             if is("index.frozen") || is("index.search.throttled") {
-                return Err(Failure::new(
-                    Reason::Refused,
+                return Err(TargetError::new(
+                    FailureReason::Refused,
                     format!("index {index} is frozen, so searches skip it; unfreeze it"),
                 ));
             }
@@ -125,7 +125,7 @@ impl Indices {
 
     /// Fails if the rule matches on several fields of an array that is not `nested`. Only then does
     /// the server associate the fields of one element.
-    fn tells_elements_apart(&self, rule: &IndexErasure) -> Result<(), Failure> {
+    fn tells_elements_apart(&self, rule: &IndexErasure) -> Result<(), TargetError> {
         let Some(list) = &rule.take_out else {
             return Ok(());
         };
@@ -143,7 +143,7 @@ impl Indices {
              Change the mapping and reindex the documents, or match on a single field",
             rule.index
         );
-        Err(Failure::new(Reason::Refused, words))
+        Err(TargetError::new(FailureReason::Refused, words))
     }
 
     /// Returns a query for the documents in blocked indices.

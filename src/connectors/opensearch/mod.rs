@@ -38,7 +38,7 @@ use domicile_erasure::connector::{
 use domicile_erasure::credentials::url_and_authority;
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::needs::check_requirements;
-use domicile_ledger::failure::Failure;
+use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::Target;
 
@@ -60,7 +60,7 @@ struct Person {
     queries: Vec<Query>,
     /// Number of matching documents per rule.
     found: Vec<u64>,
-    failure: Option<Failure>,
+    failure: Option<TargetError>,
 }
 
 impl OpenSearch {
@@ -86,7 +86,7 @@ impl OpenSearch {
 
     /// Returns the slot's client, and replaces it first if the credentials have changed. Each slot
     /// has its own connection pool.
-    fn server(&self, slot: &Mutex<Option<Server>>) -> Result<Server, Failure> {
+    fn server(&self, slot: &Mutex<Option<Server>>) -> Result<Server, TargetError> {
         let (url, authority) = url_and_authority(&self.credentials)?;
         let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
         let kept = slot.take();
@@ -100,7 +100,7 @@ impl OpenSearch {
     }
 
     /// Resolves the indices of every rule.
-    async fn all_indices(&self, server: &Server) -> Result<Vec<Indices>, Failure> {
+    async fn all_indices(&self, server: &Server) -> Result<Vec<Indices>, TargetError> {
         let mut all_indices = Vec::with_capacity(self.rules.len());
         for rule in &self.rules {
             all_indices.push(Indices::of(server, rule).await?);
@@ -114,14 +114,14 @@ impl OpenSearch {
         &self,
         all_indices: &[Indices],
         subjects: &[Subject<'_>],
-    ) -> (Vec<Person>, Vec<Option<Failure>>) {
+    ) -> (Vec<Person>, Vec<Option<TargetError>>) {
         let mut people = Vec::with_capacity(subjects.len());
         let mut failures = Vec::with_capacity(subjects.len());
         for subject in subjects {
             let rules = self.rules.iter().zip(all_indices);
             let queries = rules.map(|(rule, at)| of_person(rule, &at.fields, subject.identifiers));
             let met = check_requirements(subject.identifiers, &self.requirements);
-            match met.and_then(|()| queries.collect::<Result<Vec<Query>, Failure>>()) {
+            match met.and_then(|()| queries.collect::<Result<Vec<Query>, TargetError>>()) {
                 Ok(queries) => {
                     people.push(Person {
                         queries,
@@ -142,7 +142,7 @@ impl OpenSearch {
         server: &Server,
         all_indices: &[Indices],
         people: &mut [Person],
-    ) -> Result<(), Failure> {
+    ) -> Result<(), TargetError> {
         for (number, (rule, indices)) in self.rules.iter().zip(all_indices).enumerate() {
             server.refresh(&rule.index).await?;
             let queries: Vec<&Value> = people
@@ -159,7 +159,7 @@ impl OpenSearch {
         Ok(())
     }
 
-    async fn erase_all(&self, subjects: &[Subject<'_>]) -> Result<Answer<Evidence>, Failure> {
+    async fn erase_all(&self, subjects: &[Subject<'_>]) -> Result<Answer<Evidence>, TargetError> {
         let server = self.server(&self.eraser)?;
         let all_indices = self.all_indices(&server).await?;
         let (mut people, failures) = self.people(&all_indices, subjects);
@@ -186,10 +186,10 @@ impl OpenSearch {
                 indices,
                 limits,
             };
-            let failed = clearing.go(left).await.map_err(Failure::perhaps_done)?;
+            let failed = clearing.go(left).await.map_err(TargetError::mark_maybe_applied)?;
             for (place, failure) in failed {
                 if let Some(person) = people.get_mut(place) {
-                    person.failure = Some(failure.perhaps_done());
+                    person.failure = Some(failure.mark_maybe_applied());
                 }
             }
         }
@@ -210,7 +210,7 @@ impl OpenSearch {
         Evidence(evidence)
     }
 
-    async fn probe_all(&self, subjects: &[Subject<'_>]) -> Result<Answer<Presence>, Failure> {
+    async fn probe_all(&self, subjects: &[Subject<'_>]) -> Result<Answer<Presence>, TargetError> {
         let server = self.server(&self.prober)?;
         let all_indices = self.all_indices(&server).await?;
         for (rule, indices) in self.rules.iter().zip(&all_indices) {
@@ -255,7 +255,7 @@ impl OpenSearch {
 /// Returns one result per data subject, in input order.
 fn each<T>(
     people: Vec<Person>,
-    failures: Vec<Option<Failure>>,
+    failures: Vec<Option<TargetError>>,
     mut answer: impl FnMut(&[u64]) -> T,
 ) -> Answer<T> {
     let answers = people.into_iter().map(|person| match person.failure {
@@ -269,7 +269,7 @@ impl Connector for OpenSearch {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Answer<Evidence>, Failure>> {
+    ) -> BoxFuture<'a, Result<Answer<Evidence>, TargetError>> {
         self.limits.in_time(self.erase_all(subjects)).boxed()
     }
 
@@ -277,7 +277,7 @@ impl Connector for OpenSearch {
         &'a self,
         subjects: &'a [Subject<'a>],
         _: &'a [Evidence],
-    ) -> BoxFuture<'a, Result<Answer<Presence>, Failure>> {
+    ) -> BoxFuture<'a, Result<Answer<Presence>, TargetError>> {
         self.limits.in_time(self.probe_all(subjects)).boxed()
     }
 
@@ -285,11 +285,11 @@ impl Connector for OpenSearch {
         &'a self,
         subject: Subject<'a>,
         to: &'a mut dyn ExportWriter,
-    ) -> BoxFuture<'a, Result<Evidence, Failure>> {
+    ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
         self.limits.in_time(self.export_all(subject, to)).boxed()
     }
 
-    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, Failure>> {
+    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
         self.limits.in_time(self.look_at_rules()).boxed()
     }
 

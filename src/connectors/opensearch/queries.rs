@@ -13,7 +13,7 @@ use crate::several::within;
 use crate::templates::spellings;
 use domicile_api::rights_targets::IndexErasure;
 use domicile_erasure::needs::given_values;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::Identifiers;
 use domicile_ledger::spelling::trim;
 
@@ -37,7 +37,7 @@ pub fn of_person(
     rule: &IndexErasure,
     fields: &BTreeMap<String, Field>,
     person: &Identifiers,
-) -> Result<Query, Failure> {
+) -> Result<Query, TargetError> {
     let mut query = Building::default();
     for (name, identifier) in &rule.fields {
         let field = looked_at(rule, fields, name)?;
@@ -48,7 +48,7 @@ pub fn of_person(
                     "cannot search field {name} of index {}: the request's {identifier} {why}",
                     rule.index
                 );
-                Failure::new(Reason::Identifier, words)
+                TargetError::new(FailureReason::Identifier, words)
             })?);
         }
         query.add(rule, name, field, &values);
@@ -65,7 +65,7 @@ pub fn of_person(
 pub fn of_kind(
     rule: &IndexErasure,
     fields: &BTreeMap<String, Field>,
-) -> Result<Option<Value>, Failure> {
+) -> Result<Option<Value>, TargetError> {
     let mut query = Building::default();
     for (name, value) in &rule.only {
         let field = looked_at(rule, fields, name)?;
@@ -78,13 +78,13 @@ fn looked_at<'f>(
     rule: &IndexErasure,
     fields: &'f BTreeMap<String, Field>,
     name: &str,
-) -> Result<&'f Field, Failure> {
+) -> Result<&'f Field, TargetError> {
     fields.get(name).ok_or_else(|| {
         let words = format!(
             "internal error: the mapping of field {name} in index {} was not loaded",
             rule.index
         );
-        Failure::new(Reason::Protocol, words)
+        TargetError::new(FailureReason::Protocol, words)
     })
 }
 
@@ -94,13 +94,13 @@ fn kind(
     name: &str,
     field: &Field,
     value: &str,
-) -> Result<Vec<Value>, Failure> {
+) -> Result<Vec<Value>, TargetError> {
     let refused = |why: &str| {
         let words = format!(
             "the rule's \"only\" filter cannot match field {name} of index {}: the value \"{value}\" {why}",
             rule.index
         );
-        Failure::new(Reason::Refused, words)
+        TargetError::new(FailureReason::Refused, words)
     };
     let values = field.written(value).map_err(refused)?;
     if values.is_empty() {

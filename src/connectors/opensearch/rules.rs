@@ -14,29 +14,29 @@ use super::server::Server;
 use crate::legacy_text;
 use domicile_api::rights_targets::IndexErasure;
 use domicile_erasure::connector::ASSUMED_DAYS;
-use domicile_ledger::failure::{Failure, Reason};
-use domicile_ledger::model::{Finding, Weight};
+use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::model::{Finding, Severity};
 
 /// Maximum number of index names in a finding.
 const TOLD: usize = 3;
 
 impl OpenSearch {
     /// Runs the checks for every rule.
-    pub(super) async fn look_at_rules(&self) -> Result<Vec<Finding>, Failure> {
+    pub(super) async fn look_at_rules(&self) -> Result<Vec<Finding>, TargetError> {
         let server = self.server(&self.prober)?;
         let mut findings = Vec::new();
         for rule in &self.rules {
             match look_at(&server, rule).await {
                 Ok(found) => findings.extend(found),
-                Err(failure) if matches!(failure.reason, Reason::Missing | Reason::Refused) => {
-                    findings.push(Finding::new(Weight::Fails, failure.detail));
+                Err(failure) if matches!(failure.reason, FailureReason::Missing | FailureReason::Refused) => {
+                    findings.push(Finding::new(Severity::Blocking, failure.detail));
                 }
                 Err(failure) => return Err(failure),
             }
         }
         if self.residue.is_none() {
             findings.push(Finding::new(
-                Weight::Advice,
+                Severity::Advice,
                 format!(
                     "deleted documents remain in snapshots, and in an index's segment files until those are merged. Set residueDays to \
                      the number of days that the documents remain. Without residueDays, Domicile assumes {ASSUMED_DAYS} days. To remove \
@@ -49,7 +49,7 @@ impl OpenSearch {
     }
 }
 
-async fn look_at(server: &Server, rule: &IndexErasure) -> Result<Vec<Finding>, Failure> {
+async fn look_at(server: &Server, rule: &IndexErasure) -> Result<Vec<Finding>, TargetError> {
     let indices = Indices::of(server, rule).await?;
     let (index, nobody) = (&rule.index, json!({"match_none": {}}));
     if indices.unsynced {
@@ -88,9 +88,9 @@ fn filtered_alias(index: &str) -> Finding {
         "alias {index} has a filter or search_routing, so the rule does not erase the documents that the alias hides. Use the \
          underlying indices in the rule"
     );
-    Finding::new(Weight::LeavesOut, message)
-        .about(index)
-        .legacy_detail(legacy_text::filtered_alias(index))
+    Finding::new(Severity::Omission, message)
+        .with_object(index)
+        .with_legacy_detail(legacy_text::filtered_alias(index))
 }
 
 /// Reports blocked indices and indices that lack one of the rule's fields.
@@ -101,7 +101,7 @@ fn of_indices(indices: &Indices, pattern: &str) -> Vec<Finding> {
             "{}. Requests stay open for data subjects who have documents in the affected indices",
             indices.blocked_words()
         );
-        findings.push(Finding::new(Weight::Fails, words));
+        findings.push(Finding::new(Severity::Blocking, words));
     }
     let mut without: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (field, index) in &indices.without {
@@ -115,9 +115,9 @@ fn of_indices(indices: &Indices, pattern: &str) -> Vec<Finding> {
         );
         // Identify the finding by the pattern, because the indices behind it change.
         let about = format!("{pattern}.{field}");
-        Finding::new(Weight::LeavesOut, words)
-            .about(about)
-            .legacy_detail(legacy_text::unmapped_field(&indices, field))
+        Finding::new(Severity::Omission, words)
+            .with_object(about)
+            .with_legacy_detail(legacy_text::unmapped_field(&indices, field))
     }));
     findings
 }

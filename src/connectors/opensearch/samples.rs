@@ -16,8 +16,8 @@ use super::server::Server;
 use crate::legacy_text;
 use crate::several::{Loss, any_kind, shared_list, takes_others, within};
 use domicile_api::rights_targets::IndexErasure;
-use domicile_ledger::failure::Failure;
-use domicile_ledger::model::{Finding, Weight};
+use domicile_ledger::failure::TargetError;
+use domicile_ledger::model::{Finding, Severity};
 
 /// Number of documents sampled from each end of the indices.
 const SAMPLE: u32 = 200;
@@ -29,7 +29,7 @@ impl Server {
         &self,
         rule: &IndexErasure,
         indices: &Indices,
-    ) -> Result<Vec<Finding>, Failure> {
+    ) -> Result<Vec<Finding>, TargetError> {
         let index = &rule.index;
         let mut findings = BTreeSet::new();
         if let Some(kind) = of_kind(rule, &indices.fields)? {
@@ -72,7 +72,7 @@ impl Server {
 
     /// Reports fields that hold the IDs of several entity types, unless the rule restricts the
     /// type.
-    pub async fn any_kinds(&self, rule: &IndexErasure) -> Result<Vec<Finding>, Failure> {
+    pub async fn any_kinds(&self, rule: &IndexErasure) -> Result<Vec<Finding>, TargetError> {
         let mut findings = Vec::new();
         for field in rule.fields.keys() {
             let mut beginnings = vec![beginning(field)];
@@ -99,7 +99,7 @@ impl Server {
         &self,
         rule: &IndexErasure,
         indices: &Indices,
-    ) -> Result<Option<Finding>, Failure> {
+    ) -> Result<Option<Finding>, TargetError> {
         if !indices.ignoring {
             return Ok(None);
         }
@@ -164,9 +164,9 @@ fn unmatched_filter(index: &str, fields: &str) -> Finding {
         "no document in index {index} matches the rule's \"only\" filter on {fields}, so the rule never matches. Check the filter's \
          values"
     );
-    Finding::new(Weight::LeavesOut, message)
-        .about(format!("{index}.{fields}"))
-        .legacy_detail(legacy_text::unmatched_filter(index, fields))
+    Finding::new(Severity::Omission, message)
+        .with_object(format!("{index}.{fields}"))
+        .with_legacy_detail(legacy_text::unmatched_filter(index, fields))
 }
 
 /// Reports documents whose values in the rule's fields are not indexed.
@@ -176,9 +176,9 @@ fn ignored_values(index: &str, fields: &str, count: u64) -> Finding {
          malformed, or the index had reached its field limit (ignore_dynamic_beyond_limit). Add the field to the mapping and reindex \
          these documents"
     );
-    Finding::new(Weight::LeavesOut, message)
-        .about(format!("{index}._ignored"))
-        .legacy_detail(legacy_text::ignored_values(index, fields, count))
+    Finding::new(Severity::Omission, message)
+        .with_object(format!("{index}._ignored"))
+        .with_legacy_detail(legacy_text::ignored_values(index, fields, count))
 }
 
 /// Reports indices that Amazon OpenSearch Service has moved to cold storage.
@@ -191,9 +191,9 @@ fn detached(listed: &Value, index: &str) -> Option<Finding> {
          Attach the index while requests are processed, or delete it before the requests are due",
         some_of(&names)
     );
-    let finding = Finding::new(Weight::LeavesOut, words)
-        .about(format!("{index}::cold"))
-        .legacy_detail(legacy_text::cold_indices(&names));
+    let finding = Finding::new(Severity::Omission, words)
+        .with_object(format!("{index}::cold"))
+        .with_legacy_detail(legacy_text::cold_indices(&names));
     (!names.is_empty()).then_some(finding)
 }
 
@@ -212,9 +212,9 @@ fn rejected(listed: &Value, index: &str) -> Option<Finding> {
          retention to at most residueDays, or disable it and delete its indices",
         some_of(&names)
     );
-    let finding = Finding::new(Weight::LeavesOut, words)
-        .about(format!("{index}::failures"))
-        .legacy_detail(legacy_text::failure_store(&names));
+    let finding = Finding::new(Severity::Omission, words)
+        .with_object(format!("{index}::failures"))
+        .with_legacy_detail(legacy_text::failure_store(&names));
     (!names.is_empty()).then_some(finding)
 }
 
@@ -259,23 +259,23 @@ mod tests {
         let finding = unmatched_filter("notes", "kind, type");
         let earlier = "no document of index notes has in kind, type what only says, so nobody is found there: correct it if it is \
             written otherwise";
-        assert!(finding.is_called(earlier), "{finding:?}");
+        assert!(finding.matches_acceptance(earlier), "{finding:?}");
         let finding = ignored_values("logs", "id", 7);
         let earlier = "7 documents of index logs have id without its being indexed, since there were too many fields \
             (ignore_dynamic_beyond_limit) or it was malformed, so that no search finds people there: add the field to the mapping, and \
             index these documents anew";
-        assert!(finding.is_called(earlier), "{finding:?}");
+        assert!(finding.matches_acceptance(earlier), "{finding:?}");
         let cold =
             json!({"indices": [{"index": "a"}, {"index": "b"}, {"index": "c"}, {"index": "d"}]});
         let finding = detached(&cold, "*").unwrap();
         let earlier = "index a, b, c (and 1 others) is in cold storage, where nobody is found or erased, and whoever is in it is back \
             when it is attached: attach it for requests, or have it deleted in time";
-        assert!(finding.is_called(earlier), "{finding:?}");
+        assert!(finding.matches_acceptance(earlier), "{finding:?}");
         let streams =
             json!({"data_streams": [{"name": "logs", "failure_store": {"indices": [{}]}}]});
         let finding = rejected(&streams, "logs").unwrap();
         let earlier = "data stream logs keeps documents that it rejected, as they were sent, and no search finds people in them \
             (failure store): have them expire within residueDays, or turn it off and delete its indices";
-        assert!(finding.is_called(earlier), "{finding:?}");
+        assert!(finding.matches_acceptance(earlier), "{finding:?}");
     }
 }

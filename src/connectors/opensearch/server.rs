@@ -13,7 +13,7 @@ use super::answers::{Deleted, Portion, counts, deleted, portion, task_of};
 use super::fault::{answered, odd};
 use domicile_buckets::http::{Http, Reply};
 use domicile_erasure::connector::Limits;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Expands patterns to hidden and closed indices too, so that a search fails instead of silently
 /// skipping an index.
@@ -42,8 +42,8 @@ pub struct Server {
 
 impl Server {
     /// Creates a client without connecting.
-    pub fn new(url: String, authority: Option<Vec<u8>>, limits: &Limits) -> Result<Self, Failure> {
-        let unusable = |words: &str| Failure::new(Reason::Credentials, words);
+    pub fn new(url: String, authority: Option<Vec<u8>>, limits: &Limits) -> Result<Self, TargetError> {
+        let unusable = |words: &str| TargetError::new(FailureReason::Credentials, words);
         let base = Url::parse(url.trim()).ok().filter(|base| {
             matches!(base.scheme(), "http" | "https") && base.query().is_none() && base.has_host()
         });
@@ -98,7 +98,7 @@ impl Server {
         path: &[&str],
         query: &str,
         body: Option<&Value>,
-    ) -> Result<Reply, Failure> {
+    ) -> Result<Reply, TargetError> {
         self.ask_as(&new_name(), method, path, query, body).await
     }
 
@@ -109,7 +109,7 @@ impl Server {
         path: &[&str],
         query: &str,
         body: Option<&Value>,
-    ) -> Result<Reply, Failure> {
+    ) -> Result<Reply, TargetError> {
         let request = self.request(method, path, query, body, name);
         let reply = self.http.ask(request).await?;
         belongs(&reply, name)?;
@@ -124,14 +124,14 @@ impl Server {
         path: &[&str],
         query: &str,
         body: Option<&Value>,
-    ) -> Result<Value, Failure> {
+    ) -> Result<Value, TargetError> {
         let reply = self.ask(method, path, query, body).await?;
         let index = path.first().copied().unwrap_or_default();
         answered(reply.status, &reply.body, index)
     }
 
     /// Returns the relevant settings of each matching index, keyed by index name.
-    pub async fn settings(&self, index: &str) -> Result<Value, Failure> {
+    pub async fn settings(&self, index: &str) -> Result<Value, TargetError> {
         let query = format!("flat_settings=true&{ALL}");
         self.about(Method::GET, &[index, "_settings", SETTINGS], &query, None)
             .await
@@ -139,7 +139,7 @@ impl Server {
 
     /// Returns the mapping of each matching index, limited to fields that start with one of
     /// `prefixes`.
-    pub async fn mappings(&self, index: &str, beginnings: &[&str]) -> Result<Value, Failure> {
+    pub async fn mappings(&self, index: &str, beginnings: &[&str]) -> Result<Value, TargetError> {
         let mut parts = vec!["*.mappings.dynamic,*.mappings.enabled".to_owned()];
         let fields = beginnings.iter();
         parts.extend(fields.map(|b| format!("*.mappings.properties.{b}*,*.mappings.runtime.{b}*")));
@@ -149,7 +149,7 @@ impl Server {
     }
 
     /// Runs a search and returns a single page. Hits from unavailable shards are missing.
-    pub async fn search(&self, index: &str, body: &Value) -> Result<Value, Failure> {
+    pub async fn search(&self, index: &str, body: &Value) -> Result<Value, TargetError> {
         self.about(Method::POST, &[index, "_search"], ALL, Some(body))
             .await
     }
@@ -170,28 +170,28 @@ impl Server {
     }
 
     /// Returns the aliases of each matching index, keyed by index name.
-    pub async fn aliases(&self, index: &str) -> Result<Value, Failure> {
+    pub async fn aliases(&self, index: &str) -> Result<Value, TargetError> {
         self.about(Method::GET, &[index, "_alias"], "", None).await
     }
 
     /// Makes all previous writes visible to searches.
-    pub async fn refresh(&self, index: &str) -> Result<(), Failure> {
+    pub async fn refresh(&self, index: &str) -> Result<(), TargetError> {
         self.of_shards(index, "_refresh").await
     }
 
     /// Persists all previous writes to disk.
-    pub async fn flush(&self, index: &str) -> Result<(), Failure> {
+    pub async fn flush(&self, index: &str) -> Result<(), TargetError> {
         self.of_shards(index, "_flush").await
     }
 
-    async fn of_shards(&self, index: &str, verb: &str) -> Result<(), Failure> {
+    async fn of_shards(&self, index: &str, verb: &str) -> Result<(), TargetError> {
         let answer = self.about(Method::POST, &[index, verb], ALL, None).await?;
         let shards = |name: &str| answer.pointer(&format!("/_shards/{name}"))?.as_u64();
         // Unassigned shard copies count as neither successful nor failed.
         match (shards("successful"), shards("failed")) {
             (Some(1..), Some(0)) => Ok(()),
-            (Some(_), Some(_)) => Err(Failure::new(
-                Reason::Unreachable,
+            (Some(_), Some(_)) => Err(TargetError::new(
+                FailureReason::Unreachable,
                 format!("the {verb} request failed on a shard of index {index}"),
             )),
             _ => Err(odd(index, "it has no shard counts")),
@@ -206,7 +206,7 @@ impl Server {
         queries: &[&Value],
         only: Option<&Value>,
         primary: bool,
-    ) -> Result<Vec<u64>, Failure> {
+    ) -> Result<Vec<u64>, TargetError> {
         if queries.is_empty() {
             return Ok(Vec::new());
         }
@@ -238,7 +238,7 @@ impl Server {
         query: &Value,
         most: u64,
         primary: bool,
-    ) -> Result<Deleted, Failure> {
+    ) -> Result<Deleted, TargetError> {
         let body = json!({"query": query});
         let verb = "_delete_by_query";
         self.by_query(index, verb, &body, most, primary).await
@@ -253,7 +253,7 @@ impl Server {
         script: &Value,
         most: u64,
         primary: bool,
-    ) -> Result<Deleted, Failure> {
+    ) -> Result<Deleted, TargetError> {
         let body = json!({"query": query, "script": script});
         let verb = "_update_by_query";
         self.by_query(index, verb, &body, most, primary).await
@@ -266,7 +266,7 @@ impl Server {
         body: &Value,
         most: u64,
         primary: bool,
-    ) -> Result<Deleted, Failure> {
+    ) -> Result<Deleted, TargetError> {
         let task = new_name();
         let preference = if primary { "&preference=_primary" } else { "" };
         let options = format!("conflicts=proceed&max_docs={most}{preference}&{ALL}");
@@ -275,7 +275,7 @@ impl Server {
         match asked.await {
             Ok(reply) => deleted(reply.status, &reply.body, index),
             Err(failure) => {
-                if failure.reason == Reason::Timeout {
+                if failure.reason == FailureReason::Timeout {
                     // The task would otherwise keep running on the server.
                     let cancelled = tokio::time::timeout(self.short, self.cancel(&task)).await;
                     debug!(done = ?cancelled.ok().flatten(), "requested cancellation of a timed-out OpenSearch task");
@@ -305,7 +305,7 @@ impl Server {
         query: &Value,
         (count, bytes): (usize, usize),
         primary: bool,
-    ) -> Result<Option<Portion>, Failure> {
+    ) -> Result<Option<Portion>, TargetError> {
         let body = json!({"size": count, "sort": ["_doc"], "query": query});
         let preference = if primary { "&preference=_primary" } else { "" };
         let options = format!("scroll={KEPT}&allow_partial_search_results=false{preference}&{ALL}");
@@ -320,7 +320,7 @@ impl Server {
         index: &str,
         search: &str,
         bytes: usize,
-    ) -> Result<Option<Portion>, Failure> {
+    ) -> Result<Option<Portion>, TargetError> {
         let body = json!({"scroll": KEPT, "scroll_id": search});
         self.portion(&["_search", "scroll"], "", &body, bytes, index)
             .await
@@ -333,7 +333,7 @@ impl Server {
         body: &Value,
         bytes: usize,
         index: &str,
-    ) -> Result<Option<Portion>, Failure> {
+    ) -> Result<Option<Portion>, TargetError> {
         let name = new_name();
         let request = self.request(Method::POST, path, options, Some(body), &name);
         let Some(reply) = self.http.ask_at_most(request, bytes).await? else {
@@ -362,12 +362,12 @@ fn new_name() -> String {
 
 /// Fails if the response has the ID of another request, as a proxy may replay an earlier response.
 /// A missing header is accepted, because a proxy may strip it.
-fn belongs(reply: &Reply, name: &str) -> Result<(), Failure> {
+fn belongs(reply: &Reply, name: &str) -> Result<(), TargetError> {
     match reply.headers.get(NAME_HEADER) {
         Some(other) if other.as_bytes() != name.as_bytes() => {
             let words = "the OpenSearch response belongs to a different request (X-Opaque-Id mismatch); check any proxy in front of the \
                  cluster";
-            Err(Failure::new(Reason::Protocol, words).perhaps_done())
+            Err(TargetError::new(FailureReason::Protocol, words).mark_maybe_applied())
         }
         _ => Ok(()),
     }

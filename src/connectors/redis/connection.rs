@@ -10,7 +10,7 @@ use super::Redis;
 use super::fault::{failure, silence};
 use super::server::Server;
 use domicile_erasure::credentials::url_and_authority;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// A Redis connection and what is known about its user's permissions.
 pub struct Connection {
@@ -24,9 +24,9 @@ pub struct Connection {
 
 impl Redis {
     /// Opens a new connection with the current credentials.
-    pub(super) async fn connect(&self) -> Result<Connection, Failure> {
+    pub(super) async fn connect(&self) -> Result<Connection, TargetError> {
         let (url, ca) = url_and_authority(&self.credentials)?;
-        let setup = |words: &str| Failure::new(Reason::Credentials, words);
+        let setup = |words: &str| TargetError::new(FailureReason::Credentials, words);
         let url = url.trim();
         let tls = url.starts_with("rediss://") || url.starts_with("valkeys://");
         if !tls && !url.starts_with("redis://") && !url.starts_with("valkey://") {
@@ -70,9 +70,9 @@ impl Redis {
             Ok(Err(e)) => Err(match failure(&e, "connect") {
                 // A generic error before any command was sent means that the server is not
                 // accepting connections.
-                f if e.code() == Some("ERR") => Failure::new(Reason::Unreachable, f.detail),
-                f if f.reason == Reason::Timeout => silence(self.limits.connect),
-                f if f.reason == Reason::Protocol && !tls => setup(
+                f if e.code() == Some("ERR") => TargetError::new(FailureReason::Unreachable, f.detail),
+                f if f.reason == FailureReason::Timeout => silence(self.limits.connect),
+                f if f.reason == FailureReason::Protocol && !tls => setup(
                     "failed to parse the Redis server's response; if the server requires TLS on this port, use a rediss:// URL",
                 ),
                 f => f,
@@ -86,7 +86,7 @@ impl Redis {
     pub(super) async fn server(
         &self,
         slot: &mut Option<Connection>,
-    ) -> Result<(Connection, Server), Failure> {
+    ) -> Result<(Connection, Server), TargetError> {
         let mut kept = slot.take();
         loop {
             let fresh = kept.is_none();
@@ -106,7 +106,7 @@ impl Redis {
 
 impl Connection {
     /// Runs `INFO`. The inner error means that the server is not a supported primary.
-    pub async fn about(&mut self) -> RedisResult<Result<Server, Failure>> {
+    pub async fn about(&mut self) -> RedisResult<Result<Server, TargetError>> {
         let info = redis::cmd("INFO");
         let text: String = info.query_async(&mut self.multiplexed).await?;
         Ok(Server::understand(&text, Timestamp::now()))

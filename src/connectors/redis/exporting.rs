@@ -18,7 +18,7 @@ use crate::templates::fill;
 use domicile_erasure::connector::Subject;
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::plain::{PIECE, in_file, text_or_bytes};
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::Evidence;
 
 /// The collection name of exported records.
@@ -39,7 +39,7 @@ impl Redis {
         &self,
         subject: Subject<'_>,
         to: &mut dyn ExportWriter,
-    ) -> Result<Evidence, Failure> {
+    ) -> Result<Evidence, TargetError> {
         let all = Box::pin(self.export_keys(subject, to));
         let done = tokio::time::timeout(self.limits.whole, all).await;
         done.unwrap_or_else(|_| {
@@ -47,7 +47,7 @@ impl Redis {
                 "timed out after {}s exporting the data subject's Redis keys; use key templates without '*' where possible",
                 self.limits.whole.as_secs()
             );
-            Err(Failure::new(Reason::Timeout, words))
+            Err(TargetError::new(FailureReason::Timeout, words))
         })
     }
 
@@ -55,7 +55,7 @@ impl Redis {
         &self,
         subject: Subject<'_>,
         to: &mut dyn ExportWriter,
-    ) -> Result<Evidence, Failure> {
+    ) -> Result<Evidence, TargetError> {
         let patterns = fill(&self.templates, &self.guard, subject.identifiers)?;
         let (connection, _) = self.server(&mut None).await?;
         let at = Timestamp::now();
@@ -100,7 +100,7 @@ impl Redis {
 impl Export<'_> {
     /// Exports a key unless it is missing or was already exported. Returns the number of keys
     /// exported, 0 or 1.
-    async fn key(&mut self, key: &[u8]) -> Result<u64, Failure> {
+    async fn key(&mut self, key: &[u8]) -> Result<u64, TargetError> {
         if self.seen.contains(key) {
             return Ok(0);
         }
@@ -118,7 +118,7 @@ impl Export<'_> {
                     "failed to export a Redis key: type {kind} is not supported. Export the key manually, and remove its template from \
                      the target's keys"
                 );
-                return Err(Failure::new(Reason::Refused, words));
+                return Err(TargetError::new(FailureReason::Refused, words));
             }
         };
         if some {
@@ -127,12 +127,12 @@ impl Export<'_> {
         Ok(u64::from(some))
     }
 
-    async fn record(&mut self, key: &[u8], kind: &str, value: Value) -> Result<(), Failure> {
+    async fn record(&mut self, key: &[u8], kind: &str, value: Value) -> Result<(), TargetError> {
         let record = json!({"key": text_or_bytes(key), "type": kind, "value": value});
         self.to.record(KEYS, &record).await
     }
 
-    async fn string(&mut self, key: &[u8]) -> Result<bool, Failure> {
+    async fn string(&mut self, key: &[u8]) -> Result<bool, TargetError> {
         let first = self.piece(key, 0).await?;
         if first.is_empty() && !self.exists(key).await? {
             return Ok(false);
@@ -151,19 +151,19 @@ impl Export<'_> {
         }
         if !self.exists(key).await? {
             let words = "failed to export a large Redis string: the key expired or was deleted while it was being read";
-            return Err(Failure::new(Reason::Locked, words));
+            return Err(TargetError::new(FailureReason::Locked, words));
         }
         self.record(key, "string", in_file(&name)).await?;
         Ok(true)
     }
 
-    async fn exists(&mut self, key: &[u8]) -> Result<bool, Failure> {
+    async fn exists(&mut self, key: &[u8]) -> Result<bool, TargetError> {
         let mut exists = redis::cmd("EXISTS");
         let exists = exists.arg(key).query_async(&mut self.connection).await;
         exists.map_err(|e| failure(&e, DOING))
     }
 
-    async fn piece(&mut self, key: &[u8], from: usize) -> Result<Vec<u8>, Failure> {
+    async fn piece(&mut self, key: &[u8], from: usize) -> Result<Vec<u8>, TargetError> {
         let mut read = redis::cmd("GETRANGE");
         read.arg(key).arg(from).arg(from + PIECE - 1);
         let piece = read.query_async(&mut self.connection).await;
@@ -177,7 +177,7 @@ impl Export<'_> {
         key: &[u8],
         kind: &str,
         collection: Collection,
-    ) -> Result<bool, Failure> {
+    ) -> Result<bool, TargetError> {
         let (mut some, mut held) = (false, Vec::new());
         let mut next = Some(NextPart::default());
         while let Some(from) = next {
@@ -200,7 +200,7 @@ impl Export<'_> {
         key: &[u8],
         collection: Collection,
         from: &NextPart,
-    ) -> Result<(Option<u64>, Vec<Element>), Failure> {
+    ) -> Result<(Option<u64>, Vec<Element>), TargetError> {
         let read = collection.read(key, from);
         let connection = &mut self.connection;
         let answer: RedisResult<_> = async {

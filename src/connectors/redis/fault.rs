@@ -7,78 +7,78 @@ use std::time::Duration;
 use redis::{ErrorKind, RedisError, ServerErrorKind};
 
 use domicile_buckets::tls::{BESIDE_URL, tls_failure};
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Converts a Redis error to a failure with the message "failed to `operation`: ...".
-pub fn failure(error: &RedisError, doing: &str) -> Failure {
+pub fn failure(error: &RedisError, doing: &str) -> TargetError {
     use ServerErrorKind as Kind;
     if let Some(failure) = tls_failure(error, BESIDE_URL) {
         return failure;
     }
     let (reason, words) = match error.kind() {
         _ if error.is_timeout() => (
-            Reason::Timeout,
+            FailureReason::Timeout,
             "timed out waiting for a response from Redis",
         ),
         ErrorKind::AuthenticationFailed => (
-            Reason::Credentials,
+            FailureReason::Credentials,
             "Redis rejected the username or password in the URL",
         ),
         ErrorKind::Server(Kind::NoPerm) => (
-            Reason::Refused,
+            FailureReason::Refused,
             "the Redis ACL denied the command. The user needs access to the target's keys and the commands INFO, SCAN, UNLINK, EXISTS \
              and WAIT; access requests also need TYPE, GETRANGE, HSCAN, LRANGE, SSCAN, ZSCAN and XRANGE",
         ),
         ErrorKind::Server(Kind::ReadOnly) => (
-            Reason::Refused,
+            FailureReason::Refused,
             "the Redis server is a read-only replica; use the URL of its primary",
         ),
         ErrorKind::Server(
             Kind::Moved | Kind::Ask | Kind::CrossSlot | Kind::ClusterDown | Kind::TryAgain,
         ) => (
-            Reason::Refused,
+            FailureReason::Refused,
             "the Redis server runs in cluster mode, which is not supported",
         ),
         ErrorKind::Server(Kind::BusyLoading | Kind::MasterDown) => (
-            Reason::Unreachable,
+            FailureReason::Unreachable,
             "Redis is still loading its dataset or has lost the link to its primary",
         ),
-        ErrorKind::Io => (Reason::Unreachable, "the connection to Redis failed"),
+        ErrorKind::Io => (FailureReason::Unreachable, "the connection to Redis failed"),
         ErrorKind::InvalidClientConfig => (
-            Reason::Credentials,
+            FailureReason::Credentials,
             "the Redis client rejected the URL as invalid",
         ),
         ErrorKind::Server(_) | ErrorKind::Extension => match error.code() {
             Some("WRONGPASS" | "NOAUTH") => (
-                Reason::Credentials,
+                FailureReason::Credentials,
                 "Redis rejected the username or password in the URL",
             ),
             Some("BUSY") => (
-                Reason::Locked,
+                FailureReason::Locked,
                 "Redis is busy running another client's script (BUSY)",
             ),
             Some("NOREPLICAS") => (
-                Reason::Unreachable,
+                FailureReason::Unreachable,
                 "Redis is rejecting writes because too few replicas are available (NOREPLICAS)",
             ),
             Some("MISCONF") => (
-                Reason::Unreachable,
+                FailureReason::Unreachable,
                 "Redis is rejecting writes because it cannot persist them to disk (MISCONF)",
             ),
-            _ => (Reason::Refused, "Redis rejected a command"),
+            _ => (FailureReason::Refused, "Redis rejected a command"),
         },
         _ => (
-            Reason::Protocol,
+            FailureReason::Protocol,
             "the response from Redis could not be parsed",
         ),
     };
-    Failure::new(reason, format!("failed to {doing}: {words}"))
+    TargetError::new(reason, format!("failed to {doing}: {words}"))
 }
 
-pub fn silence(timeout: Duration) -> Failure {
+pub fn silence(timeout: Duration) -> TargetError {
     let seconds = timeout.as_secs_f32();
-    Failure::new(
-        Reason::Unreachable,
+    TargetError::new(
+        FailureReason::Unreachable,
         format!(
             "timed out after {seconds}s connecting to Redis; if the URL starts with rediss://, check that the server has TLS enabled \
              on this port"

@@ -13,7 +13,7 @@ use redis::aio::MultiplexedConnection;
 use super::Redis;
 use super::fault::failure;
 use crate::templates::{Index, Pattern};
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// The `COUNT` of one `SCAN` call. The server serves no other client during the call.
 const STEP: usize = 1000;
@@ -39,7 +39,7 @@ pub enum Doing {
 }
 
 /// For each data subject, the number of keys per template or a failure.
-pub type Counts = Vec<Result<Vec<u64>, Failure>>;
+pub type Counts = Vec<Result<Vec<u64>, TargetError>>;
 
 /// One full scan of the keyspace.
 struct Walk<'p> {
@@ -56,7 +56,7 @@ impl Redis {
         connection: &mut MultiplexedConnection,
         people: &[Person],
         doing: Doing,
-    ) -> Result<Counts, Failure> {
+    ) -> Result<Counts, TargetError> {
         let mut counts: Counts = vec![Ok(vec![0; self.templates.len()]); people.len()];
         let mut named = Vec::new();
         // Wildcard patterns and their owners, by template.
@@ -109,7 +109,7 @@ impl Redis {
         walk: &Walk<'_>,
         doing: Doing,
         counts: &mut Counts,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), TargetError> {
         let mut cursor = 0_u64;
         loop {
             let (next, keys) = scan(connection, &walk.glob, cursor).await?;
@@ -135,8 +135,8 @@ impl Redis {
                 return Ok(());
             }
             if walk.begun.elapsed() > self.limits.whole {
-                return Err(Failure::new(
-                    Reason::Timeout,
+                return Err(TargetError::new(
+                    FailureReason::Timeout,
                     format!(
                         "timed out after {}s scanning the Redis keyspace; use key templates without '*' where possible",
                         self.limits.whole.as_secs()
@@ -154,7 +154,7 @@ impl Redis {
         named: &[(usize, usize, Vec<Vec<u8>>)],
         doing: Doing,
         counts: &mut Counts,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), TargetError> {
         let (command, words) = match doing {
             Doing::Erasing => ("UNLINK", "delete keys"),
             Doing::Reading => ("EXISTS", "check whether keys exist"),
@@ -173,8 +173,8 @@ impl Redis {
                 pipeline.query_async(connection).await;
             let answers = answers.map_err(|e| failure(&e, words))?;
             if answers.len() != some.len() {
-                return Err(Failure::new(
-                    Reason::Protocol,
+                return Err(TargetError::new(
+                    FailureReason::Protocol,
                     format!(
                         "failed to {words}: Redis returned the wrong number of replies to a pipeline"
                     ),
@@ -196,7 +196,7 @@ impl Redis {
 async fn none_there(
     connection: &mut MultiplexedConnection,
     named: &[(usize, usize, Vec<Vec<u8>>)],
-) -> Result<bool, Failure> {
+) -> Result<bool, TargetError> {
     for some in named.chunks(MANY) {
         let mut exists = redis::cmd("EXISTS");
         for key in some.iter().flat_map(|(_, _, keys)| keys) {
@@ -219,7 +219,7 @@ pub async fn scan(
     connection: &mut MultiplexedConnection,
     glob: &[u8],
     from: u64,
-) -> Result<(u64, Vec<Vec<u8>>), Failure> {
+) -> Result<(u64, Vec<Vec<u8>>), TargetError> {
     let mut scan = redis::cmd("SCAN");
     scan.arg(from).arg("MATCH").arg(glob).arg("COUNT").arg(STEP);
     let answer = scan.query_async(connection).await;
@@ -228,7 +228,7 @@ pub async fn scan(
 
 /// Adds one reply to a data subject's counts. A failure is marked as possibly applied if other keys
 /// were deleted, because a retry will not find them.
-fn take(count: &mut Result<Vec<u64>, Failure>, template: usize, answer: Result<u64, Failure>) {
+fn take(count: &mut Result<Vec<u64>, TargetError>, template: usize, answer: Result<u64, TargetError>) {
     match (&mut *count, answer) {
         (Ok(by_template), Ok(n)) => {
             if let Some(of) = by_template.get_mut(template) {
@@ -238,12 +238,12 @@ fn take(count: &mut Result<Vec<u64>, Failure>, template: usize, answer: Result<u
         (Ok(by_template), Err(failure)) => {
             let some = by_template.iter().any(|n| *n > 0);
             *count = Err(if some {
-                failure.perhaps_done()
+                failure.mark_maybe_applied()
             } else {
                 failure
             });
         }
-        (Err(failure), Ok(n)) => failure.perhaps_done |= n > 0,
+        (Err(failure), Ok(n)) => failure.maybe_applied |= n > 0,
         (Err(_), Err(_)) => {}
     }
 }
@@ -254,7 +254,7 @@ mod tests {
 
     #[test]
     fn a_failure_remembers_what_was_removed_beside_it() {
-        let refused = || Err(Failure::new(Reason::Refused, "why"));
+        let refused = || Err(TargetError::new(FailureReason::Refused, "why"));
         for (answers, perhaps) in [
             ([Ok(0), refused(), Ok(0)], false),
             ([Ok(1), refused(), Ok(0)], true),
@@ -265,7 +265,7 @@ mod tests {
             for (template, answer) in answers.into_iter().enumerate() {
                 take(&mut count, template, answer);
             }
-            assert_eq!(count.unwrap_err().perhaps_done, perhaps);
+            assert_eq!(count.unwrap_err().maybe_applied, perhaps);
         }
     }
 }

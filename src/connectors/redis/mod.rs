@@ -33,7 +33,7 @@ use domicile_erasure::connector::{
     Answer, Connector, Limits, Presence, Residue, Subject, in_order, residue_of, residue_or_assumed,
 };
 use domicile_erasure::export::ExportWriter;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::Target;
 
@@ -82,7 +82,7 @@ impl Redis {
 
     /// Expands the templates for the data subjects with usable identifiers. Also returns one
     /// optional failure per input subject.
-    fn people(&self, subjects: &[Subject<'_>]) -> (Vec<Person>, Vec<Option<Failure>>) {
+    fn people(&self, subjects: &[Subject<'_>]) -> (Vec<Person>, Vec<Option<TargetError>>) {
         let mut people = Vec::with_capacity(subjects.len());
         let mut failures = Vec::with_capacity(subjects.len());
         for (place, subject) in subjects.iter().enumerate() {
@@ -97,7 +97,7 @@ impl Redis {
         (people, failures)
     }
 
-    async fn erase_all(&self, subjects: &[Subject<'_>]) -> Result<Answer<Evidence>, Failure> {
+    async fn erase_all(&self, subjects: &[Subject<'_>]) -> Result<Answer<Evidence>, TargetError> {
         let (people, failures) = self.people(subjects);
         let mut slot = self.eraser.lock().await;
         let (mut connection, _) = self.server(&mut slot).await?;
@@ -107,7 +107,7 @@ impl Redis {
             if people.is_empty() {
                 failure
             } else {
-                failure.perhaps_done()
+                failure.mark_maybe_applied()
             }
         })?;
         *slot = Some(connection);
@@ -122,7 +122,7 @@ impl Redis {
         &self,
         connection: &mut Connection,
         people: &[Person],
-    ) -> Result<(Counts, Server, usize), Failure> {
+    ) -> Result<(Counts, Server, usize), TargetError> {
         let counts = self
             .go(&mut connection.multiplexed, people, Doing::Erasing)
             .await?;
@@ -142,7 +142,7 @@ impl Redis {
         &self,
         connection: &mut Connection,
         server: &Server,
-    ) -> Result<usize, Failure> {
+    ) -> Result<usize, TargetError> {
         let all = server.replicas.len();
         let (begun, doing) = (Instant::now(), "wait for replicas");
         let limit = self.limits.standbys.min(self.limits.answer / 2);
@@ -189,7 +189,7 @@ impl Redis {
         &self,
         subjects: &[Subject<'_>],
         erased: &[Evidence],
-    ) -> Result<Answer<Presence>, Failure> {
+    ) -> Result<Answer<Presence>, TargetError> {
         let (people, failures) = self.people(subjects);
         let mut slot = self.prober.lock().await;
         let (mut connection, server) = self.server(&mut slot).await?;
@@ -221,11 +221,11 @@ impl Redis {
         server: &Server,
         erased: Option<&Evidence>,
         synced: bool,
-    ) -> Result<(Presence, bool), Failure> {
+    ) -> Result<(Presence, bool), TargetError> {
         let again = |words: &str| {
             let words =
                 format!("failed to verify the erasure: {words}; the erasure must be repeated");
-            Err(Failure::new(Reason::Protocol, words))
+            Err(TargetError::new(FailureReason::Protocol, words))
         };
         let process = erased.and_then(|e| e.0.get(SERVER)?.as_str());
         if process.is_some_and(|run_id| run_id != server.run_id) {
@@ -288,7 +288,7 @@ impl Connector for Redis {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Answer<Evidence>, Failure>> {
+    ) -> BoxFuture<'a, Result<Answer<Evidence>, TargetError>> {
         self.erase_all(subjects).boxed()
     }
 
@@ -296,7 +296,7 @@ impl Connector for Redis {
         &'a self,
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
-    ) -> BoxFuture<'a, Result<Answer<Presence>, Failure>> {
+    ) -> BoxFuture<'a, Result<Answer<Presence>, TargetError>> {
         self.probe_all(subjects, erased).boxed()
     }
 
@@ -304,11 +304,11 @@ impl Connector for Redis {
         &'a self,
         subject: Subject<'a>,
         to: &'a mut dyn ExportWriter,
-    ) -> BoxFuture<'a, Result<Evidence, Failure>> {
+    ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
         self.export_all(subject, to).boxed()
     }
 
-    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, Failure>> {
+    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
         self.look_at_rules().boxed()
     }
 

@@ -11,8 +11,8 @@ use super::copies::LONG;
 use super::fault::failure;
 use super::server::Server;
 use domicile_erasure::connector::ASSUMED_DAYS;
-use domicile_ledger::failure::Failure;
-use domicile_ledger::model::{Finding, Weight};
+use domicile_ledger::failure::TargetError;
+use domicile_ledger::model::{Finding, Severity};
 
 /// The commands that access requests need to read each value type, with the arguments that follow
 /// the key.
@@ -28,7 +28,7 @@ const READING: [(&str, &[&str]); 7] = [
 
 impl Redis {
     /// Runs all checks on a dedicated connection, because a long scan blocks the shared ones.
-    pub(super) async fn look_at_rules(&self) -> Result<Vec<Finding>, Failure> {
+    pub(super) async fn look_at_rules(&self) -> Result<Vec<Finding>, TargetError> {
         let mut connection = self.connect().await?;
         let server = connection.about().await;
         let server = server.map_err(|e| failure(&e, "run INFO"))??;
@@ -39,7 +39,7 @@ impl Redis {
             .templates
             .iter()
             .flat_map(|t| t.takes_along("key", false));
-        findings.extend(along.map(|words| Finding::new(Weight::Advice, words)));
+        findings.extend(along.map(|words| Finding::new(Severity::Advice, words)));
         Ok(findings)
     }
 
@@ -48,7 +48,7 @@ impl Redis {
         &self,
         connection: &mut Connection,
         server: &Server,
-    ) -> Result<Vec<Finding>, Failure> {
+    ) -> Result<Vec<Finding>, TargetError> {
         let nobody = rand::random::<u128>().to_string();
         let mut pipeline = redis::pipe();
         pipeline.ignore_errors();
@@ -90,7 +90,7 @@ impl Redis {
             } else {
                 failure(&error, doing).detail
             };
-            let found = Finding::new(Weight::Fails, detail);
+            let found = Finding::new(Severity::Blocking, detail);
             if !findings.contains(&found) {
                 findings.push(found);
             }
@@ -102,7 +102,7 @@ impl Redis {
     async fn look_at_reading(
         &self,
         connection: &mut Connection,
-    ) -> Result<Option<Finding>, Failure> {
+    ) -> Result<Option<Finding>, TargetError> {
         let Some(template) = self.templates.first() else {
             return Ok(None);
         };
@@ -122,7 +122,7 @@ impl Redis {
         let refused: Vec<&str> = refused.map(|((command, _), _)| *command).collect();
         Ok((!refused.is_empty()).then(|| {
             Finding::new(
-                Weight::Advice,
+                Severity::Advice,
                 format!(
                     "access requests will fail because the Redis ACL does not allow the user to run {}; grant the user these commands",
                     refused.join(", ")
@@ -137,7 +137,7 @@ impl Redis {
 fn look_at_copies(server: &Server, said: bool) -> Vec<Finding> {
     let mut findings = Vec::new();
     let (snapshot, log) = (&server.snapshot, &server.log);
-    let mut fails = |words: &str| findings.push(Finding::new(Weight::Fails, words));
+    let mut fails = |words: &str| findings.push(Finding::new(Severity::Blocking, words));
     if log.on {
         if log.unwritten {
             fails(
@@ -161,7 +161,7 @@ fn look_at_copies(server: &Server, said: bool) -> Vec<Finding> {
     }
     if server.hides_copies && !said {
         findings.push(Finding::new(
-            Weight::Advice,
+            Severity::Advice,
             format!(
                 "this managed Redis service does not report its replicas, persistence files or backups, which can retain erased keys. \
                  Set residueDays to the number of days that the service keeps erased keys. Without residueDays, Domicile assumes \
@@ -172,7 +172,7 @@ fn look_at_copies(server: &Server, said: bool) -> Vec<Finding> {
     }
     if !said && log.there {
         findings.push(Finding::new(
-            Weight::Advice,
+            Severity::Advice,
             format!(
                 "the Redis append-only file retains erased keys until it is rewritten, which by default happens only when the file has \
                  grown. Run BGREWRITEAOF on a schedule and set residueDays to that interval. Without residueDays, Domicile assumes \
@@ -182,7 +182,7 @@ fn look_at_copies(server: &Server, said: bool) -> Vec<Finding> {
     }
     if !said && (server.replica_away || !server.replicas.is_empty()) {
         findings.push(Finding::new(
-            Weight::Advice,
+            Severity::Advice,
             format!(
                 "Redis replicas may keep erased keys in their own persistence files. Set residueDays to the number of days that those \
                  files are retained. Without residueDays, Domicile assumes {ASSUMED_DAYS} days"

@@ -4,7 +4,7 @@
 
 use jiff::Timestamp;
 
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// The state of a Redis primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,7 +70,7 @@ const START: i64 = 2;
 impl Server {
     /// Parses an `INFO` reply that was received at `now`. Fails if the server is a replica, runs in
     /// cluster mode, or does not report its role.
-    pub fn understand(info: &str, now: Timestamp) -> Result<Self, Failure> {
+    pub fn understand(info: &str, now: Timestamp) -> Result<Self, TargetError> {
         let field = |name: &str| {
             info.lines()
                 .filter_map(|line| line.split_once(':'))
@@ -79,20 +79,20 @@ impl Server {
         let number = |name: &str| field(name).and_then(|n| n.parse::<u64>().ok());
         let is = |name: &str, value: &str| field(name) == Some(value);
         let (Some(role), Some(run_id)) = (field("role"), field("run_id")) else {
-            return Err(Failure::new(
-                Reason::Protocol,
+            return Err(TargetError::new(
+                FailureReason::Protocol,
                 "cannot determine whether the Redis server is a primary: its INFO output has no role or run_id",
             ));
         };
         if is("cluster_enabled", "1") {
-            return Err(Failure::new(
-                Reason::Refused,
+            return Err(TargetError::new(
+                FailureReason::Refused,
                 "the Redis server runs in cluster mode, which is not supported; erase data subjects from it manually",
             ));
         }
         if role != "master" {
-            return Err(Failure::new(
-                Reason::Refused,
+            return Err(TargetError::new(
+                FailureReason::Refused,
                 "the Redis server is a replica; use the URL of its primary",
             ));
         }

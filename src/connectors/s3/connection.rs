@@ -9,7 +9,7 @@ use domicile_buckets::Store;
 use domicile_buckets::http::Http;
 use domicile_erasure::connector::Limits;
 use domicile_erasure::credentials::{authority, secret};
-use domicile_ledger::failure::Failure;
+use domicile_ledger::failure::TargetError;
 use domicile_ledger::workflow_file::ObjectStore;
 use tokio::sync::Mutex;
 
@@ -22,7 +22,7 @@ pub async fn open(
     credentials: &Path,
     kept: &Kept,
     limits: &Limits,
-) -> Result<Store, Failure> {
+) -> Result<Store, TargetError> {
     let key = secret(credentials, files::ACCESS_KEY_ID)?;
     let secret = secret(credentials, files::SECRET_ACCESS_KEY)?;
     let ca = authority(credentials)?;

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::erasing::Answers;
 use super::walking::{AT_ONCE, Found};
 use domicile_buckets::Store;
-use domicile_ledger::failure::Failure;
+use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::Evidence;
 
 /// Maximum number of versions per data subject whose status is read in one call. Each takes one
@@ -61,7 +61,7 @@ impl Copied {
 }
 
 /// Reads the replication status of these versions and records the worst one for each data subject.
-pub async fn note(store: &Store, found: &[Found], answers: &mut Answers) -> Result<(), Failure> {
+pub async fn note(store: &Store, found: &[Found], answers: &mut Answers) -> Result<(), TargetError> {
     let mut asked: BTreeMap<usize, usize> = BTreeMap::new();
     let mut worse = |who: usize, copied: Copied| {
         if let Some(Ok(erased)) = answers.get_mut(who) {

@@ -13,7 +13,7 @@ use super::copies::Copied;
 use super::reading::Locked;
 use super::settings::Replicas;
 use domicile_erasure::connector::{Presence, Residue, residue_or_assumed};
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::Evidence;
 
 /// A retention period that ends within this many days is waited out, so that the erasure completes
@@ -38,7 +38,7 @@ pub struct Known {
 impl Known {
     /// Returns the probe result for a data subject of whom only `locked` remains. `status` is the
     /// replication status that the erasure recorded.
-    pub fn ending(&self, locked: Locked, copied: Copied) -> Result<Presence, Failure> {
+    pub fn ending(&self, locked: Locked, copied: Copied) -> Result<Presence, TargetError> {
         let mut said = Map::new();
         said.insert("readAt".into(), json!(self.at));
         match &self.replicas {
@@ -89,8 +89,8 @@ impl Known {
             });
         }
         let day = until.strftime("%Y-%m-%d");
-        Err(Failure::new(
-            Reason::Refused,
+        Err(TargetError::new(
+            FailureReason::Refused,
             format!(
                 "the data subject's objects are retained by Object Lock until {day}, and no lifecycle rule deletes them afterward. To \
                  complete the request, add a lifecycle rule with NoncurrentVersionExpiration and ExpiredObjectDeleteMarker"
@@ -194,7 +194,7 @@ mod tests {
         }
         let ending = known(|_| ()).ending(locked(day(900)), Copied::No);
         let failure = ending.unwrap_err();
-        assert_eq!(failure.reason, Reason::Refused);
+        assert_eq!(failure.reason, FailureReason::Refused);
         assert!(failure.detail.contains("until 1972-06-19"), "{failure}");
     }
 }

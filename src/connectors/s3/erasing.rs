@@ -10,7 +10,7 @@ use super::copies::{Copied, note};
 use super::locks::{Lock, held, locks};
 use super::walking::{Found, Person, Walk, fail};
 use domicile_buckets::{Store, Version, is_busy, is_gone};
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// The result of erasing one data subject.
 #[derive(Clone, Debug)]
@@ -25,7 +25,7 @@ pub struct Erased {
 }
 
 /// One result per data subject.
-pub type Answers = Vec<Result<Erased, Failure>>;
+pub type Answers = Vec<Result<Erased, TargetError>>;
 
 /// Deletes everything at the locations of these data subjects.
 pub async fn erase(
@@ -33,7 +33,7 @@ pub async fn erase(
     people: &[Person],
     names: usize,
     whole: Duration,
-) -> Result<Answers, Failure> {
+) -> Result<Answers, TargetError> {
     let nothing = Erased {
         versions: vec![0; names],
         uploads: 0,
@@ -63,7 +63,7 @@ pub async fn erase(
         let open: Vec<&Version> = open.iter().collect();
         if !store.delete(&open).await?.is_empty() {
             let words = "failed to add delete markers to objects retained by Object Lock; grant the access key s3:DeleteObject";
-            return Err(Failure::new(Reason::Refused, words).perhaps_done());
+            return Err(TargetError::new(FailureReason::Refused, words).mark_maybe_applied());
         }
         let (later, mut now): (Vec<_>, Vec<_>) = markers
             .into_iter()
@@ -84,7 +84,7 @@ pub async fn erase(
                 }
             }
             Err(fault) if fault.is_gone() => {}
-            Err(fault) if fault.failure.reason == Reason::Refused => {
+            Err(fault) if fault.failure.reason == FailureReason::Refused => {
                 fail(&mut answers, who, fault.failure);
             }
             Err(fault) => return Err(fault.failure),
@@ -104,7 +104,7 @@ async fn remove(
     found: &[Found],
     answers: &mut Answers,
     kept: &mut HashSet<String>,
-) -> Result<Vec<String>, Failure> {
+) -> Result<Vec<String>, TargetError> {
     let versions: Vec<&Version> = found.iter().map(|f| &f.entry.version).collect();
     let left = store.delete(&versions).await?;
     let mut stuck = Vec::new();
@@ -124,7 +124,7 @@ async fn remove(
                 fail(
                     answers,
                     found.who,
-                    Failure::new(Reason::Unreachable, words).perhaps_done(),
+                    TargetError::new(FailureReason::Unreachable, words).mark_maybe_applied(),
                 );
                 kept.insert(object(found).to_owned());
             }
@@ -134,7 +134,7 @@ async fn remove(
     let versions: Vec<&Version> = stuck.iter().map(|f| &f.entry.version).collect();
     let locks = locks(store, &versions)
         .await
-        .map_err(Failure::perhaps_done)?;
+        .map_err(TargetError::mark_maybe_applied)?;
     let mut locked = Vec::new();
     for (found, lock) in stuck.into_iter().zip(locks) {
         let new = kept.insert(object(found).to_owned());
@@ -147,14 +147,14 @@ async fn remove(
                     locked.push(object(found).to_owned());
                 }
             }
-            Lock::Held => fail(answers, found.who, held().perhaps_done()),
+            Lock::Held => fail(answers, found.who, held().mark_maybe_applied()),
             Lock::Free => {
                 let words = "the object store refused to delete some of the data subject's objects although they are not locked; grant \
                     the access key s3:DeleteObject and s3:DeleteObjectVersion";
                 fail(
                     answers,
                     found.who,
-                    Failure::new(Reason::Refused, words).perhaps_done(),
+                    TargetError::new(FailureReason::Refused, words).mark_maybe_applied(),
                 );
             }
         }

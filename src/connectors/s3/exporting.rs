@@ -8,7 +8,7 @@ use super::names::OwnObjects;
 use domicile_buckets::http::Stream;
 use domicile_buckets::{Entry, Method, Question, Store, Version};
 use domicile_erasure::export::ExportWriter;
-use domicile_ledger::failure::Failure;
+use domicile_ledger::failure::TargetError;
 
 pub struct Exported {
     /// Number of exported versions per template.
@@ -23,7 +23,7 @@ pub async fn export(
     places: &[OwnObjects],
     names: usize,
     to: &mut dyn ExportWriter,
-) -> Result<Exported, Failure> {
+) -> Result<Exported, TargetError> {
     let mut exported = Exported {
         versions: vec![0; names],
         bytes: 0,
@@ -63,7 +63,7 @@ pub async fn export(
 }
 
 /// Opens the content of a version. Returns `None` if the version no longer exists.
-async fn content(store: &Store, version: &Version) -> Result<Option<Stream>, Failure> {
+async fn content(store: &Store, version: &Version) -> Result<Option<Stream>, TargetError> {
     let id = version.id.as_deref();
     let query: Vec<(&str, &str)> = id.map(|id| ("versionId", id)).into_iter().collect();
     let question = Question {

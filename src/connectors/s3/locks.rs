@@ -5,7 +5,7 @@ use jiff::Timestamp;
 
 use super::walking::AT_ONCE;
 use domicile_buckets::{Element, Fault, Method, Question, Store, Version};
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// The Object Lock status of a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,13 +18,13 @@ pub enum Lock {
 }
 
 /// Returns the failure for a data subject with a version under legal hold.
-pub fn held() -> Failure {
+pub fn held() -> TargetError {
     let words = "the data subject's objects are under an Object Lock legal hold and cannot be erased until the hold is removed";
-    Failure::new(Reason::Refused, words)
+    TargetError::new(FailureReason::Refused, words)
 }
 
 /// Returns the lock status of each version, in order.
-pub async fn locks(store: &Store, versions: &[&Version]) -> Result<Vec<Lock>, Failure> {
+pub async fn locks(store: &Store, versions: &[&Version]) -> Result<Vec<Lock>, TargetError> {
     let mut locks = Vec::with_capacity(versions.len());
     for some in versions.chunks(AT_ONCE) {
         for found in join_all(some.iter().map(|version| lock(store, version))).await {
@@ -63,7 +63,7 @@ async fn setting(
     };
     match store.ask(question).await {
         // The version has no such setting. The error code for this differs between object stores.
-        Err(fault) if fault.failure.reason == Reason::Refused && fault.code != "AccessDenied" => {
+        Err(fault) if fault.failure.reason == FailureReason::Refused && fault.code != "AccessDenied" => {
             Ok(Element::default())
         }
         answer => answer,

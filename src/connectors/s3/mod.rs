@@ -37,7 +37,7 @@ use domicile_erasure::connector::{
     Answer, Connector, Limits, Presence, Residue, Subject, in_order, residue_of,
 };
 use domicile_erasure::export::ExportWriter;
-use domicile_ledger::failure::Failure;
+use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::{ObjectStore, Target};
 
@@ -74,13 +74,13 @@ impl S3 {
         })
     }
 
-    async fn store(&self, kept: &Kept) -> Result<Store, Failure> {
+    async fn store(&self, kept: &Kept) -> Result<Store, TargetError> {
         open(&self.place, &self.credentials, kept, &self.limits).await
     }
 
     /// Expands the templates for the data subjects with usable identifiers. Also returns one
     /// optional failure per input subject.
-    fn people(&self, subjects: &[Subject<'_>]) -> (Vec<Person>, Vec<Option<Failure>>) {
+    fn people(&self, subjects: &[Subject<'_>]) -> (Vec<Person>, Vec<Option<TargetError>>) {
         let mut people = Vec::with_capacity(subjects.len());
         let mut failures = Vec::with_capacity(subjects.len());
         for subject in subjects {
@@ -95,7 +95,7 @@ impl S3 {
         (people, failures)
     }
 
-    async fn erase_all(&self, subjects: &[Subject<'_>]) -> Result<Answer<Evidence>, Failure> {
+    async fn erase_all(&self, subjects: &[Subject<'_>]) -> Result<Answer<Evidence>, TargetError> {
         let (people, failures) = self.people(subjects);
         if people.is_empty() {
             return Ok(in_order(failures, []));
@@ -103,7 +103,7 @@ impl S3 {
         let store = self.store(&self.eraser).await?;
         // Some objects may have been deleted before the failure.
         let erased = erase(&store, &people, self.names.len(), self.limits.whole).await;
-        let erased = erased.map_err(Failure::perhaps_done)?;
+        let erased = erased.map_err(TargetError::mark_maybe_applied)?;
         let answers = erased.into_iter().map(|erased| {
             let erased = erased?;
             let mut evidence = self.evidence(&erased);
@@ -136,7 +136,7 @@ impl S3 {
         &self,
         subject: Subject<'_>,
         to: &mut dyn ExportWriter,
-    ) -> Result<Evidence, Failure> {
+    ) -> Result<Evidence, TargetError> {
         let places = fill(&self.names, subject.identifiers)?;
         let store = self.store(&self.prober).await?;
         let Exported { versions, bytes } = export(&store, &places, self.names.len(), to).await?;
@@ -152,7 +152,7 @@ impl S3 {
         &self,
         subjects: &[Subject<'_>],
         erased: &[Evidence],
-    ) -> Result<Answer<Presence>, Failure> {
+    ) -> Result<Answer<Presence>, TargetError> {
         let (people, failures) = self.people(subjects);
         let asked = failures.iter().enumerate().filter(|(_, f)| f.is_none());
         let copied = asked.map(|(place, _)| Copied::read(erased.get(place)));
@@ -191,7 +191,7 @@ impl Connector for S3 {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Answer<Evidence>, Failure>> {
+    ) -> BoxFuture<'a, Result<Answer<Evidence>, TargetError>> {
         self.erase_all(subjects).boxed()
     }
 
@@ -199,7 +199,7 @@ impl Connector for S3 {
         &'a self,
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
-    ) -> BoxFuture<'a, Result<Answer<Presence>, Failure>> {
+    ) -> BoxFuture<'a, Result<Answer<Presence>, TargetError>> {
         self.probe_all(subjects, erased).boxed()
     }
 
@@ -207,11 +207,11 @@ impl Connector for S3 {
         &'a self,
         subject: Subject<'a>,
         to: &'a mut dyn ExportWriter,
-    ) -> BoxFuture<'a, Result<Evidence, Failure>> {
+    ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
         self.export_one(subject, to).boxed()
     }
 
-    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, Failure>> {
+    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
         self.look_at_rules().boxed()
     }
 

@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use crate::templates::{combinations, goes_on};
 use domicile_buckets::ObjectPath;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::Identifiers;
 
 /// A template for a key prefix or a complete object key.
@@ -116,7 +116,7 @@ impl Name {
 
 /// Returns the locations of a data subject's objects. Fails if an identifier is missing or could
 /// match another data subject's objects.
-pub fn fill(names: &[Name], identifiers: &Identifiers) -> Result<Vec<OwnObjects>, Failure> {
+pub fn fill(names: &[Name], identifiers: &Identifiers) -> Result<Vec<OwnObjects>, TargetError> {
     let mut places = Vec::new();
     for (number, name) in names.iter().enumerate() {
         let mut wanted: Vec<String> = name.parts.iter().map(|(name, _)| name.clone()).collect();
@@ -126,8 +126,8 @@ pub fn fill(names: &[Name], identifiers: &Identifiers) -> Result<Vec<OwnObjects>
             let path = name.with(|name| person.get(name).map_or("", String::as_str));
             let own: BTreeSet<&str> = person.values().map(String::as_str).collect();
             if !is_plain(&own) || reaches_others(names, &path, name.below, &own) {
-                return Err(Failure::new(
-                    Reason::Identifier,
+                return Err(TargetError::new(
+                    FailureReason::Identifier,
                     format!(
                         "S3 key template {} could match another data subject's objects: the request's {} contains a separator or a path \
                          segment from this target's templates. Erase this data subject from the bucket manually",
@@ -187,7 +187,7 @@ mod tests {
             .unwrap()
     }
 
-    fn filled(names: &[Name], id: &str) -> Result<Vec<OwnObjects>, Failure> {
+    fn filled(names: &[Name], id: &str) -> Result<Vec<OwnObjects>, TargetError> {
         fill(
             names,
             &Identifiers::from_iter([("id", id), ("mail", "a.b@c.org")]),
@@ -243,7 +243,7 @@ mod tests {
     fn an_identifier_that_reaches_others_is_refused() {
         let refused = |prefixes: &[&str], objects: &[&str], id: &str| {
             let filled = filled(&names(prefixes, objects), id);
-            filled.is_err_and(|f| f.reason == Reason::Identifier)
+            filled.is_err_and(|f| f.reason == FailureReason::Identifier)
         };
         assert!(refused(&["u/{id}/"], &[], "12/34"));
         assert!(refused(&["u/{id}/", "u/b/{id}/"], &[], "b"));

@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use super::locks::{Lock, held, locks};
 use super::walking::{Found, Person, Walk, fail};
 use domicile_buckets::{Store, Version};
-use domicile_ledger::failure::Failure;
+use domicile_ledger::failure::TargetError;
 
 /// The versions of a data subject that remain after an erasure because of Object Lock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -29,11 +29,11 @@ pub enum Stop {
     /// The data subject still has objects.
     There,
     /// The data subject's objects could not be checked.
-    Failed(Failure),
+    Failed(TargetError),
 }
 
-impl From<Failure> for Stop {
-    fn from(failure: Failure) -> Self {
+impl From<TargetError> for Stop {
+    fn from(failure: TargetError) -> Self {
         Self::Failed(failure)
     }
 }
@@ -43,7 +43,7 @@ pub async fn read(
     store: &Store,
     people: &[Person],
     whole: Duration,
-) -> Result<Vec<Result<Locked, Stop>>, Failure> {
+) -> Result<Vec<Result<Locked, Stop>>, TargetError> {
     let mut answers: Vec<Result<Locked, Stop>> = vec![Ok(Locked::default()); people.len()];
     let mut walk = Walk::new(people, whole);
     let mut markers: Vec<Found> = Vec::new();

@@ -11,8 +11,8 @@ use super::settings::{Replicas, removes_old, replicas};
 use crate::legacy_text;
 use domicile_buckets::{Element, Fault, ObjectPath, Question, Store, Version, location};
 use domicile_erasure::connector::ASSUMED_DAYS;
-use domicile_ledger::failure::{Failure, Reason};
-use domicile_ledger::model::{Finding, Weight};
+use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::model::{Finding, Severity};
 
 /// The lifecycle rule that findings recommend for deleting noncurrent versions.
 const RULE: &str =
@@ -20,7 +20,7 @@ const RULE: &str =
 
 impl S3 {
     /// Checks the permissions and, if they are sufficient, the bucket's settings.
-    pub(super) async fn look_at_rules(&self) -> Result<Vec<Finding>, Failure> {
+    pub(super) async fn look_at_rules(&self) -> Result<Vec<Finding>, TargetError> {
         let store = self.store(&self.prober).await?;
         let mut findings = self.look_at_rights(&store).await?;
         if findings.is_empty() {
@@ -30,7 +30,7 @@ impl S3 {
     }
 
     /// Tries each required operation on keys with a random identifier.
-    async fn look_at_rights(&self, store: &Store) -> Result<Vec<Finding>, Failure> {
+    async fn look_at_rights(&self, store: &Store) -> Result<Vec<Finding>, TargetError> {
         let nobody = rand::random::<u128>().to_string();
         let mut findings = Vec::new();
         for name in &self.names {
@@ -51,7 +51,7 @@ impl S3 {
                     name.text,
                     store.name()
                 );
-                findings.push(Finding::new(Weight::Fails, words));
+                findings.push(Finding::new(Severity::Blocking, words));
             }
         }
         note(&mut findings, store.uploads(None).await)?;
@@ -60,7 +60,7 @@ impl S3 {
         Ok(findings)
     }
 
-    async fn look_at_settings(&self, store: &Store) -> Result<Vec<Finding>, Failure> {
+    async fn look_at_settings(&self, store: &Store) -> Result<Vec<Finding>, TargetError> {
         let asked = ["location", "versioning", "object-lock"];
         let answers = asked.map(|what| async move {
             let answer = store
@@ -71,7 +71,7 @@ impl S3 {
                 .await;
             // Treat a setting that is missing or may not be read as unset.
             match answer {
-                Err(fault) if fault.failure.reason == Reason::Refused => Ok(Element::default()),
+                Err(fault) if fault.failure.reason == FailureReason::Refused => Ok(Element::default()),
                 answer => answer,
             }
         });
@@ -81,13 +81,13 @@ impl S3 {
             return Ok(Vec::new());
         };
         let along = self.names.iter().filter_map(Name::takes_along);
-        let along = along.map(|words| Finding::new(Weight::Advice, words));
+        let along = along.map(|words| Finding::new(Severity::Advice, words));
         let mut findings: Vec<Finding> = along.collect();
         if let Some(there) = location(place)
             && there != store.region()
         {
             findings.push(Finding::new(
-                Weight::Advice,
+                Severity::Advice,
                 format!(
                     "bucket {} is in region {there}, but signingRegion is {}. Correct signingRegion, and check that the target's \
                      `region` field names the Region in which the bucket is located",
@@ -98,7 +98,7 @@ impl S3 {
         }
         if versioning.text_of("MfaDelete") == "Enabled" {
             let words = "the bucket has MFA delete enabled, so Domicile cannot delete object versions; disable MFA delete";
-            findings.push(Finding::new(Weight::Fails, words));
+            findings.push(Finding::new(Severity::Blocking, words));
         }
         if lock.text_of("ObjectLockEnabled") == "Enabled"
             && removes_old(store, &self.names).await?.is_none()
@@ -111,7 +111,7 @@ impl S3 {
                 findings.extend(buckets.iter().map(String::as_str).map(replicated_bucket));
             }
             Replicas::Untold => findings.push(Finding::new(
-                Weight::Advice,
+                Severity::Advice,
                 "cannot check whether the bucket is replicated, because the access key is not permitted to read its replication \
                  configuration; grant it s3:GetReplicationConfiguration",
             )),
@@ -119,7 +119,7 @@ impl S3 {
         }
         if !store.amazon && self.residue.is_none() {
             findings.push(Finding::new(
-                Weight::Advice,
+                Severity::Advice,
                 format!(
                     "the object store does not report how long deleted objects remain on its disks and in snapshots. Set residueDays to \
                      that number of days. Without residueDays, Domicile assumes {ASSUMED_DAYS} days"
@@ -136,9 +136,9 @@ fn replicated_bucket(bucket: &str) -> Finding {
         "the bucket has an active or disabled replication rule with the destination {bucket}, and erasing objects here does not delete \
          their replicas. Add a target for the destination bucket"
     );
-    Finding::new(Weight::LeavesOut, message)
-        .about(bucket)
-        .legacy_detail(legacy_text::replicated_bucket(bucket))
+    Finding::new(Severity::Omission, message)
+        .with_object(bucket)
+        .with_legacy_detail(legacy_text::replicated_bucket(bucket))
 }
 
 /// Reports Object Lock on a bucket that has no lifecycle rule to delete versions after their
@@ -157,21 +157,21 @@ fn locks(lock: &Element) -> Finding {
             "the bucket's default Object Lock retention is {days} days, and no lifecycle rule deletes objects afterward, so erasure \
              requests cannot complete. Add {RULE}"
         );
-        return Finding::new(Weight::Fails, words);
+        return Finding::new(Severity::Blocking, words);
     }
     let words = format!(
         "the bucket has Object Lock enabled, but no lifecycle rule deletes objects after their retention period. An erasure waits if an \
          object's retention period ends within {PATIENCE_DAYS} days, and fails if it ends later. Add {RULE}"
     );
-    Finding::new(Weight::Advice, words)
+    Finding::new(Severity::Advice, words)
 }
 
 /// Records a rejected request as a finding. Other errors, such as timeouts, are returned.
-fn note<T>(findings: &mut Vec<Finding>, answer: Result<T, Fault>) -> Result<Option<T>, Failure> {
+fn note<T>(findings: &mut Vec<Finding>, answer: Result<T, Fault>) -> Result<Option<T>, TargetError> {
     match answer {
         Ok(answer) => Ok(Some(answer)),
-        Err(fault) if matches!(fault.failure.reason, Reason::Refused | Reason::Missing) => {
-            findings.push(Finding::new(Weight::Fails, fault.failure.detail));
+        Err(fault) if matches!(fault.failure.reason, FailureReason::Refused | FailureReason::Missing) => {
+            findings.push(Finding::new(Severity::Blocking, fault.failure.detail));
             Ok(None)
         }
         Err(fault) => Err(fault.failure),
@@ -189,10 +189,10 @@ mod tests {
                 format!("<L><Rule><DefaultRetention>{retention}</DefaultRetention></Rule></L>");
             locks(&Element::parse(lock.as_bytes()).unwrap())
         };
-        assert_eq!(found("<Days>7</Days>").weight, Weight::Advice);
-        assert_eq!(found("").weight, Weight::Advice);
+        assert_eq!(found("<Days>7</Days>").severity, Severity::Advice);
+        assert_eq!(found("").severity, Severity::Advice);
         let long = found("<Years>2</Years>");
-        assert_eq!(long.weight, Weight::Fails);
+        assert_eq!(long.severity, Severity::Blocking);
         assert!(long.detail.contains("730 days"), "{}", long.detail);
     }
 
@@ -200,6 +200,6 @@ mod tests {
     fn omissions_accepted_by_their_earlier_text_stay_accepted() {
         let finding = replicated_bucket("mirror");
         let earlier = "the bucket is copied to mirror, or was, and objects stay there when they are erased here: add a target for it";
-        assert!(finding.is_called(earlier), "{finding:?}");
+        assert!(finding.matches_acceptance(earlier), "{finding:?}");
     }
 }

@@ -4,7 +4,7 @@
 
 use super::names::Name;
 use domicile_buckets::{Element, Fault, Question, Store};
-use domicile_ledger::failure::Reason;
+use domicile_ledger::failure::FailureReason;
 
 /// Where the object store replicates the bucket's objects.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,11 +30,11 @@ pub async fn replicas(store: &Store, names: &[Name]) -> Result<Replicas, Fault> 
             Ok(Replicas::Nowhere)
         }
         // Amazon S3 rejects this request when the bucket is addressed by an alias.
-        Err(fault) if store.amazon && fault.failure.reason == Reason::Refused => {
+        Err(fault) if store.amazon && fault.failure.reason == FailureReason::Refused => {
             Ok(Replicas::Untold)
         }
         // The object store does not support replication.
-        Err(fault) if fault.failure.reason == Reason::Refused => Ok(Replicas::Nowhere),
+        Err(fault) if fault.failure.reason == FailureReason::Refused => Ok(Replicas::Nowhere),
         Err(fault) => Err(fault),
     }
 }
@@ -46,7 +46,7 @@ pub async fn removes_old(store: &Store, names: &[Name]) -> Result<Option<u32>, F
     let doing = "read the lifecycle configuration (s3:GetLifecycleConfiguration)";
     match store.ask(Question::get(&[("lifecycle", "")], doing)).await {
         Ok(rules) => Ok(days_of_old(&rules, names)),
-        Err(fault) if fault.failure.reason == Reason::Refused => Ok(None),
+        Err(fault) if fault.failure.reason == FailureReason::Refused => Ok(None),
         Err(fault) => Err(fault),
     }
 }

@@ -9,7 +9,7 @@ use futures::future::join_all;
 
 use super::names::OwnObjects;
 use domicile_buckets::{Entry, Next, Store, Upload};
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 pub const AT_ONCE: usize = 16;
 
@@ -71,18 +71,18 @@ impl<'p> Walk<'p> {
 
     /// Returns the entries of the next pages, or `None` at the end. A data subject whose listing is
     /// rejected or times out gets a failure in `results`.
-    pub async fn step<T, E: From<Failure>>(
+    pub async fn step<T, E: From<TargetError>>(
         &mut self,
         store: &Store,
         answers: &mut [Result<T, E>],
-    ) -> Result<Option<Vec<Found>>, Failure> {
+    ) -> Result<Option<Vec<Found>>, TargetError> {
         if self.begun.elapsed() > self.whole {
             for cursor in self.cursors.drain(..) {
                 let words = format!(
                     "timed out after {}s processing the data subject's objects; the next attempt continues with the remaining objects",
                     self.whole.as_secs()
                 );
-                let failure = Failure::new(Reason::Timeout, words).perhaps_done();
+                let failure = TargetError::new(FailureReason::Timeout, words).mark_maybe_applied();
                 fail(answers, cursor.who, failure);
             }
         }
@@ -104,7 +104,7 @@ impl<'p> Walk<'p> {
                 Ok(page) => page,
                 // The failure may be specific to this data subject: the key is too long, or the
                 // policy allows only some prefixes.
-                Err(fault) if fault.failure.reason == Reason::Refused => {
+                Err(fault) if fault.failure.reason == FailureReason::Refused => {
                     fail(answers, cursor.who, fault.failure);
                     continue;
                 }
@@ -127,7 +127,7 @@ impl<'p> Walk<'p> {
     }
 
     /// Returns the incomplete multipart uploads of the batch, each with its owner.
-    pub async fn uploads(&self, store: &Store) -> Result<Vec<(usize, Upload)>, Failure> {
+    pub async fn uploads(&self, store: &Store) -> Result<Vec<(usize, Upload)>, TargetError> {
         let mut found = Vec::new();
         let mut next = None;
         loop {
@@ -148,7 +148,7 @@ impl<'p> Walk<'p> {
                      AbortIncompleteMultipartUpload to remove them",
                     self.whole.as_secs()
                 );
-                return Err(Failure::new(Reason::Timeout, words));
+                return Err(TargetError::new(FailureReason::Timeout, words));
             }
         }
     }

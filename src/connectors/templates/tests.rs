@@ -7,7 +7,7 @@ fn identifiers(values: &[(&str, &str)]) -> Identifiers {
     values.iter().copied().collect()
 }
 
-fn filled(templates: &[&str], value: &str) -> Result<Vec<Pattern>, Failure> {
+fn filled(templates: &[&str], value: &str) -> Result<Vec<Pattern>, TargetError> {
     let templates: Vec<_> = templates
         .iter()
         .map(|t| Template::parse(t).unwrap())
@@ -60,7 +60,7 @@ fn combinations_have_a_bound() {
     let many = |name: &'static str| (0..21).map(move |n| (name, format!("{n}")));
     let person: Identifiers = many("a").chain(many("b")).collect();
     let failure = fill(&template, &Guard::of(&template), &person).unwrap_err();
-    assert_eq!(failure.reason, Reason::Identifier);
+    assert_eq!(failure.reason, FailureReason::Identifier);
     assert!(failure.detail.contains("a and b"), "{failure}");
 }
 
@@ -143,7 +143,7 @@ fn a_brace_is_written_twice() {
 #[test]
 fn an_identifier_that_reaches_others_is_refused() {
     let refused = |templates: &[&str], value| {
-        filled(templates, value).is_err_and(|f| f.reason == Reason::Identifier)
+        filled(templates, value).is_err_and(|f| f.reason == FailureReason::Identifier)
     };
     assert!(refused(&["session:{id}:*"], "12:34"));
     assert!(refused(&["p:{id}", "p:{id}:settings"], "12:settings"));

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// One data subject's entry in an erase response.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -76,7 +76,7 @@ struct Answer<S> {
 
 /// Parses a response and returns its entries in the order of `ids`. Fails unless it has exactly one
 /// entry per ID.
-pub fn understand<S: OfPerson>(ids: &[String], body: &[u8]) -> Result<Vec<S>, Failure> {
+pub fn understand<S: OfPerson>(ids: &[String], body: &[u8]) -> Result<Vec<S>, TargetError> {
     let answer: Answer<S> = serde_json::from_slice(body).map_err(|e| {
         let (line, column) = (e.line(), e.column());
         odd(&format!(
@@ -100,16 +100,16 @@ pub fn understand<S: OfPerson>(ids: &[String], body: &[u8]) -> Result<Vec<S>, Fa
 
 /// Returns the failure for a response that violates the webhook contract. A single data subject may
 /// have caused it.
-pub fn odd(what: &str) -> Failure {
+pub fn odd(what: &str) -> TargetError {
     let words = format!("invalid webhook response: {what} (see docs/targets/webhook.md)");
-    Failure::new(Reason::Refused, words).perhaps_done()
+    TargetError::new(FailureReason::Refused, words).mark_maybe_applied()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn probed(body: &str) -> Result<Vec<Being>, Failure> {
+    fn probed(body: &str) -> Result<Vec<Being>, TargetError> {
         let ids = ["1-0".to_owned(), "1-1".to_owned()];
         let answer = understand::<Probed>(&ids, body.as_bytes());
         answer.map(|all| all.into_iter().map(|one| one.state).collect())
@@ -140,7 +140,7 @@ mod tests {
             format!(r#"{a}, {{"id": "1-1", "state": true}}"#),
         ] {
             let failure = probed(&format!(r#"{{"people": [{people}]}}"#)).unwrap_err();
-            assert_eq!(failure.reason, Reason::Refused, "{people}");
+            assert_eq!(failure.reason, FailureReason::Refused, "{people}");
             assert!(!failure.detail.contains("1-"), "{failure}");
         }
         let both = format!("[{a}, {b}]");

@@ -15,7 +15,7 @@ use domicile_api::rights_targets::files;
 use domicile_buckets::http::Http;
 use domicile_erasure::connector::Limits;
 use domicile_erasure::credentials::{authority, secret};
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// One of the service's URLs.
 #[derive(Clone, Copy)]
@@ -41,12 +41,12 @@ impl Caller {
         limits: &Limits,
         to: Endpoint<'_>,
         message: &Message,
-    ) -> Result<(Http, RequestBuilder), Failure> {
+    ) -> Result<(Http, RequestBuilder), TargetError> {
         let keys = Keys::parse(&secret(credentials, files::SIGNING_KEY)?)?;
         let ca = authority(credentials)?;
         let url = Url::parse(to.url).map_err(|_| {
-            Failure::new(
-                Reason::Missing,
+            TargetError::new(
+                FailureReason::Missing,
                 format!("the webhook's {} is not a valid URL", to.field),
             )
         })?;
@@ -78,7 +78,7 @@ impl Caller {
         limits: &Limits,
         to: Endpoint<'_>,
         people: &[&Person<'_>],
-    ) -> Result<Vec<S>, Failure> {
+    ) -> Result<Vec<S>, TargetError> {
         let (number, asked) = self.unanswered.number(to.url, people);
         let message = Message::new(number, people);
         let (http, request) = self.write(credentials, limits, to, &message).await?;
@@ -96,7 +96,7 @@ impl Caller {
         limits: &Limits,
         to: Endpoint<'_>,
         person: &Person<'_>,
-    ) -> Result<domicile_buckets::http::Stream, Failure> {
+    ) -> Result<domicile_buckets::http::Stream, TargetError> {
         let (number, asked) = self.unanswered.number(to.url, &[person]);
         // An export is safe to repeat, so a retry needs no stable message ID.
         self.unanswered.answered(&asked);
@@ -109,25 +109,25 @@ impl Caller {
 }
 
 /// Converts an unsuccessful HTTP status to a failure.
-fn understood(status: StatusCode, field: &str) -> Result<(), Failure> {
+fn understood(status: StatusCode, field: &str) -> Result<(), TargetError> {
     let code = status.as_u16();
     let (reason, words) = match status {
         _ if status.is_success() => return Ok(()),
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => (
-            Reason::Credentials,
+            FailureReason::Credentials,
             format!(
                 "the webhook at {field} rejected the request signature (HTTP {code}); check that the service uses the key in \
                  signingKeyFrom and that its clock is correct"
             ),
         ),
         StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED | StatusCode::GONE => (
-            Reason::Missing,
+            FailureReason::Missing,
             format!(
                 "the webhook's {field} does not exist or does not accept POST requests (HTTP {code}); correct the URL"
             ),
         ),
         _ if status.is_redirection() => (
-            Reason::Missing,
+            FailureReason::Missing,
             format!(
                 "the webhook at {field} returned a redirect (HTTP {code}), and redirects are not followed; set {field} to the \
                 final URL"
@@ -135,36 +135,36 @@ fn understood(status: StatusCode, field: &str) -> Result<(), Failure> {
         ),
         StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => {
             (
-                Reason::Unreachable,
+                FailureReason::Unreachable,
                 format!(
                     "the webhook at {field} is unavailable (HTTP {code}); check the service's logs"
                 ),
             )
         }
         StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => (
-            Reason::Unreachable,
+            FailureReason::Unreachable,
             format!("the webhook at {field} is overloaded or rate limiting requests (HTTP {code})"),
         ),
         // A single data subject may cause the error. This reason lets the worker isolate that data
         // subject.
         _ if status.is_server_error() => (
-            Reason::Refused,
+            FailureReason::Refused,
             format!(
                 "the webhook at {field} returned a server error (HTTP {code}); check the service's logs"
             ),
         ),
         _ => (
-            Reason::Refused,
+            FailureReason::Refused,
             format!(
                 "the webhook at {field} rejected the request (HTTP {code}); check the service's logs"
             ),
         ),
     };
-    let failure = Failure::new(reason, words);
-    let refused = matches!(reason, Reason::Credentials | Reason::Missing);
+    let failure = TargetError::new(reason, words);
+    let refused = matches!(reason, FailureReason::Credentials | FailureReason::Missing);
     Err(if refused {
         failure
     } else {
-        failure.perhaps_done()
+        failure.mark_maybe_applied()
     })
 }

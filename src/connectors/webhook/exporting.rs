@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 use super::answers::odd;
 use domicile_buckets::http::Stream;
 use domicile_erasure::export::ExportWriter;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::Evidence;
 
 const MOST_BYTES: usize = 1 << 20;
@@ -51,7 +51,7 @@ impl<'a> Lines<'a> {
     }
 
     /// Forwards the whole response. `timeout` limits the total time spent waiting for the service.
-    pub async fn all(mut self, mut from: Stream, patience: Duration) -> Result<Evidence, Failure> {
+    pub async fn all(mut self, mut from: Stream, patience: Duration) -> Result<Evidence, TargetError> {
         let (mut rest, mut waited) = (Vec::new(), Duration::ZERO);
         loop {
             let begun = Instant::now();
@@ -65,7 +65,7 @@ impl<'a> Lines<'a> {
                     export",
                     patience.as_secs()
                 );
-                return Err(Failure::new(Reason::Timeout, words));
+                return Err(TargetError::new(FailureReason::Timeout, words));
             }
             for piece in bytes.split_inclusive(|b| *b == b'\n') {
                 if rest.len() + piece.len() > MOST_BYTES {
@@ -92,7 +92,7 @@ impl<'a> Lines<'a> {
         Ok(Evidence(said))
     }
 
-    async fn take(&mut self, line: &[u8]) -> Result<(), Failure> {
+    async fn take(&mut self, line: &[u8]) -> Result<(), TargetError> {
         if line.trim_ascii().is_empty() {
             return Ok(());
         }

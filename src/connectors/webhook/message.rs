@@ -16,7 +16,7 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use domicile_erasure::needs::wanted;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 const KEY_BEGINS: &str = "whsec_";
 /// Shorter keys could be guessed.
@@ -31,12 +31,12 @@ pub struct Person<'a>(BTreeMap<&'a str, &'a [String]>);
 
 impl<'a> Person<'a> {
     /// Selects the identifiers in `names`. Fails if one is missing.
-    pub fn new(names: &'a [String], identifiers: &'a Identifiers) -> Result<Self, Failure> {
+    pub fn new(names: &'a [String], identifiers: &'a Identifiers) -> Result<Self, TargetError> {
         let all = names.iter().map(|name| {
             wanted(identifiers, name)?;
             Ok((name.as_str(), identifiers.values(name)))
         });
-        Ok(Self(all.collect::<Result<_, Failure>>()?))
+        Ok(Self(all.collect::<Result<_, TargetError>>()?))
     }
 }
 
@@ -88,7 +88,7 @@ pub struct Keys(Vec<hmac::Key>);
 
 impl Keys {
     /// Parses one key per line. Fails if a key is invalid or there is none.
-    pub fn parse(text: &str) -> Result<Self, Failure> {
+    pub fn parse(text: &str) -> Result<Self, TargetError> {
         let lines = text.lines().map(str::trim).filter(|l| !l.is_empty());
         let keys = lines.map(|line| {
             let bytes = STANDARD.decode(line.strip_prefix(KEY_BEGINS)?).ok()?;
@@ -97,8 +97,8 @@ impl Keys {
         let keys: Option<Vec<hmac::Key>> = keys.collect();
         match keys {
             Some(keys) if !keys.is_empty() => Ok(Self(keys)),
-            _ => Err(Failure::new(
-                Reason::Credentials,
+            _ => Err(TargetError::new(
+                FailureReason::Credentials,
                 "failed to parse the webhook signing key (signingKeyFrom): expected whsec_ followed by at least 24 random bytes in \
                  base64, such as whsec_$(openssl rand -base64 32)",
             )),
@@ -176,7 +176,7 @@ mod tests {
             "whsec_dGhpcnR5LXR3byBieXRlcywgbm90IHJhbmRvbSBvbmVz\nx",
         ] {
             let failure = Keys::parse(bad).err().unwrap();
-            assert_eq!(failure.reason, Reason::Credentials);
+            assert_eq!(failure.reason, FailureReason::Credentials);
         }
     }
 
@@ -191,7 +191,7 @@ mod tests {
         let entry = serde_json::json!({"id": message.ids[0], "identifiers": {"email": ["a", "b"]}});
         assert_eq!(body, serde_json::json!({"people": [entry]}));
         let lacking = Person::new(&names, &Identifiers::default()).unwrap_err();
-        assert_eq!(lacking.reason, Reason::Identifier);
+        assert_eq!(lacking.reason, FailureReason::Identifier);
     }
 
     #[test]

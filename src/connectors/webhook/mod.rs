@@ -26,8 +26,8 @@ use domicile_erasure::connector::{
     Answer, Connector, Limits, Presence, Residue, Subject, residue_of, residue_or_assumed,
 };
 use domicile_erasure::export::ExportWriter;
-use domicile_ledger::failure::{Failure, Reason};
-use domicile_ledger::model::{Evidence, Finding, Weight};
+use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::model::{Evidence, Finding, Severity};
 use domicile_ledger::workflow_file::{Service, Target};
 
 const MOST_PEOPLE: usize = 100;
@@ -85,10 +85,10 @@ impl Webhook {
         &self,
         (caller, endpoint): (&Caller, Endpoint<'_>),
         subjects: &[Subject<'_>],
-    ) -> Result<Answer<S>, Failure> {
+    ) -> Result<Answer<S>, TargetError> {
         let names = &self.service.identifiers;
         let people = subjects.iter().map(|s| Person::new(names, s.identifiers));
-        let people: Vec<Result<Person<'_>, Failure>> = people.collect();
+        let people: Vec<Result<Person<'_>, TargetError>> = people.collect();
         // Send duplicates only once.
         let different: BTreeSet<&Person<'_>> = people.iter().flatten().collect();
         let different: Vec<&Person<'_>> = different.into_iter().collect();
@@ -101,7 +101,7 @@ impl Webhook {
                     "timed out after {}s before all data subjects of the batch were sent to the webhook",
                     self.limits.whole.as_secs()
                 );
-                end = Some(Failure::new(Reason::Timeout, words));
+                end = Some(TargetError::new(FailureReason::Timeout, words));
                 break;
             }
             let answer = caller.ask(&self.credentials, &self.limits, endpoint, some);
@@ -116,7 +116,7 @@ impl Webhook {
         }
         let unasked = || {
             let words = "the webhook was not called for this data subject";
-            Failure::new(Reason::Protocol, words)
+            TargetError::new(FailureReason::Protocol, words)
         };
         let answers = people.iter().map(|person| {
             let person = person.as_ref().map_err(Clone::clone)?;
@@ -126,7 +126,7 @@ impl Webhook {
         Ok(answers.collect())
     }
 
-    async fn erase_all(&self, subjects: &[Subject<'_>]) -> Result<Answer<Evidence>, Failure> {
+    async fn erase_all(&self, subjects: &[Subject<'_>]) -> Result<Answer<Evidence>, TargetError> {
         let answers = self.ask::<Erased>(self.eraser(), subjects).await?;
         let evidence = answers.into_iter().map(|answer| {
             let found = match answer?.state {
@@ -135,7 +135,7 @@ impl Webhook {
                 Erasure::Started => None,
                 Erasure::Refused => {
                     let words = "the webhook refused to erase this data subject (state: refused); check the service's logs";
-                    return Err(Failure::new(Reason::Refused, words));
+                    return Err(TargetError::new(FailureReason::Refused, words));
                 }
             };
             let mut said = Map::new();
@@ -146,7 +146,7 @@ impl Webhook {
         Ok(evidence.collect())
     }
 
-    async fn probe_all(&self, subjects: &[Subject<'_>]) -> Result<Answer<Presence>, Failure> {
+    async fn probe_all(&self, subjects: &[Subject<'_>]) -> Result<Answer<Presence>, TargetError> {
         let answers = self.ask::<Probed>(self.prober(), subjects).await?;
         let now = Timestamp::now();
         let presences = answers.into_iter().map(|answer| {
@@ -180,11 +180,11 @@ impl Webhook {
         &self,
         subject: Subject<'_>,
         to: &mut dyn ExportWriter,
-    ) -> Result<Evidence, Failure> {
+    ) -> Result<Evidence, TargetError> {
         let Some(url) = &self.service.export_url else {
             let words = "failed to export from the webhook target: exportURL is not set. Set it to an endpoint that implements \
                 docs/targets/webhook.md, or export the data from the service manually";
-            return Err(Failure::new(Reason::Refused, words));
+            return Err(TargetError::new(FailureReason::Refused, words));
         };
         let person = Person::new(&self.service.identifiers, subject.identifiers)?;
         let endpoint = Endpoint {
@@ -200,7 +200,7 @@ impl Webhook {
 
     /// Sends empty erase and probe requests to check that the service is reachable, accepts the
     /// signing key and responds correctly.
-    async fn try_out(&self) -> Result<Vec<Finding>, Failure> {
+    async fn try_out(&self) -> Result<Vec<Finding>, TargetError> {
         let (credentials, limits) = (&self.credentials, &self.limits);
         let (eraser, endpoint) = self.eraser();
         let erasing = eraser.ask::<Erased>(credentials, limits, endpoint, &[]);
@@ -210,8 +210,8 @@ impl Webhook {
         let mut findings = Vec::new();
         for failure in [erased.err(), probed.err()].into_iter().flatten() {
             match failure.reason {
-                Reason::Missing | Reason::Refused | Reason::Protocol => {
-                    findings.push(Finding::new(Weight::Fails, failure.detail));
+                FailureReason::Missing | FailureReason::Refused | FailureReason::Protocol => {
+                    findings.push(Finding::new(Severity::Blocking, failure.detail));
                 }
                 _ => return Err(failure),
             }
@@ -224,7 +224,7 @@ impl Connector for Webhook {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Answer<Evidence>, Failure>> {
+    ) -> BoxFuture<'a, Result<Answer<Evidence>, TargetError>> {
         self.erase_all(subjects).boxed()
     }
 
@@ -232,7 +232,7 @@ impl Connector for Webhook {
         &'a self,
         subjects: &'a [Subject<'a>],
         _: &'a [Evidence],
-    ) -> BoxFuture<'a, Result<Answer<Presence>, Failure>> {
+    ) -> BoxFuture<'a, Result<Answer<Presence>, TargetError>> {
         self.probe_all(subjects).boxed()
     }
 
@@ -240,11 +240,11 @@ impl Connector for Webhook {
         &'a self,
         subject: Subject<'a>,
         to: &'a mut dyn ExportWriter,
-    ) -> BoxFuture<'a, Result<Evidence, Failure>> {
+    ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
         self.hand_on(subject, to).boxed()
     }
 
-    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, Failure>> {
+    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
         self.try_out().boxed()
     }
 

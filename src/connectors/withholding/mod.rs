@@ -20,8 +20,8 @@ use self::selectors::{Layout, Selector, cursors, resolve, table_names};
 use domicile_erasure::export::{ExportWriter, TableColumns};
 use domicile_erasure::{Answer, Connector, Presence, Residue, Subject};
 use domicile_ledger::export_omissions::WITHHOLD_ALL;
-use domicile_ledger::failure::Failure;
-use domicile_ledger::model::{Evidence, Finding, Weight};
+use domicile_ledger::failure::TargetError;
+use domicile_ledger::model::{Evidence, Finding, Severity};
 use domicile_ledger::workflow_file::Target;
 
 /// A connector whose exports are filtered.
@@ -45,7 +45,7 @@ impl Withholding {
         self.entries.iter().any(|entry| entry == WITHHOLD_ALL)
     }
 
-    async fn read_catalog(&self) -> Result<Vec<TableColumns>, Failure> {
+    async fn read_catalog(&self) -> Result<Vec<TableColumns>, TargetError> {
         self.inner.table_columns(&table_names(&self.entries)).await
     }
 
@@ -53,7 +53,7 @@ impl Withholding {
         &self,
         subject: Subject<'_>,
         to: &mut dyn ExportWriter,
-    ) -> Result<Evidence, Failure> {
+    ) -> Result<Evidence, TargetError> {
         // Read for every export, so that a renamed column is not disclosed under its new name.
         let catalog = match self.entries.is_empty() {
             true => Vec::new(),
@@ -84,11 +84,11 @@ impl Withholding {
         Ok(evidence)
     }
 
-    async fn check_rules(&self) -> Result<Vec<Finding>, Failure> {
+    async fn check_rules(&self) -> Result<Vec<Finding>, TargetError> {
         let mut findings = self.inner.check().await?;
         let catalog = self.read_catalog().await?;
         match resolve(&self.entries, &self.layout, &catalog) {
-            Err(failure) => findings.insert(0, Finding::new(Weight::Fails, failure.detail)),
+            Err(failure) => findings.insert(0, Finding::new(Severity::Blocking, failure.detail)),
             Ok(_) if self.withholds_all() => {}
             Ok(selectors) => findings.extend(unwithheld_secrets(&catalog, &selectors)),
         }
@@ -100,7 +100,7 @@ impl Connector for Withholding {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Answer<Evidence>, Failure>> {
+    ) -> BoxFuture<'a, Result<Answer<Evidence>, TargetError>> {
         self.inner.erase(subjects)
     }
 
@@ -108,7 +108,7 @@ impl Connector for Withholding {
         &'a self,
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
-    ) -> BoxFuture<'a, Result<Answer<Presence>, Failure>> {
+    ) -> BoxFuture<'a, Result<Answer<Presence>, TargetError>> {
         self.inner.probe(subjects, erased)
     }
 
@@ -116,18 +116,18 @@ impl Connector for Withholding {
         &'a self,
         subject: Subject<'a>,
         to: &'a mut dyn ExportWriter,
-    ) -> BoxFuture<'a, Result<Evidence, Failure>> {
+    ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
         self.export_filtered(subject, to).boxed()
     }
 
     fn table_columns<'a>(
         &'a self,
         tables: &'a [String],
-    ) -> BoxFuture<'a, Result<Vec<TableColumns>, Failure>> {
+    ) -> BoxFuture<'a, Result<Vec<TableColumns>, TargetError>> {
         self.inner.table_columns(tables)
     }
 
-    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, Failure>> {
+    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
         self.check_rules().boxed()
     }
 
@@ -148,7 +148,7 @@ struct ExportFilter<'a> {
     scanner: SecretScanner<'a>,
 }
 
-fn dropped<'a>() -> BoxFuture<'a, Result<(), Failure>> {
+fn dropped<'a>() -> BoxFuture<'a, Result<(), TargetError>> {
     std::future::ready(Ok(())).boxed()
 }
 
@@ -157,7 +157,7 @@ impl ExportWriter for ExportFilter<'_> {
         &'a mut self,
         collection: &'a str,
         record: &'a Value,
-    ) -> BoxFuture<'a, Result<(), Failure>> {
+    ) -> BoxFuture<'a, Result<(), TargetError>> {
         if self.withholds_all {
             self.redactor.count(WITHHOLD_ALL);
             return dropped();
@@ -174,7 +174,7 @@ impl ExportWriter for ExportFilter<'_> {
         .boxed()
     }
 
-    fn file<'a>(&'a mut self, name: &'a str) -> BoxFuture<'a, Result<(), Failure>> {
+    fn file<'a>(&'a mut self, name: &'a str) -> BoxFuture<'a, Result<(), TargetError>> {
         self.dropping_file = self.withholds_all;
         if self.dropping_file {
             self.redactor.count(WITHHOLD_ALL);
@@ -188,7 +188,7 @@ impl ExportWriter for ExportFilter<'_> {
         collection: &'a str,
         field: &'a [&'a str],
         name: &'a str,
-    ) -> BoxFuture<'a, Result<(), Failure>> {
+    ) -> BoxFuture<'a, Result<(), TargetError>> {
         // The value is counted with the record that follows.
         self.dropping_file =
             self.withholds_all || covers(cursors(self.selectors, self.layout, collection), field);
@@ -198,7 +198,7 @@ impl ExportWriter for ExportFilter<'_> {
         self.to.value_file(collection, field, name)
     }
 
-    fn bytes<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), Failure>> {
+    fn bytes<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), TargetError>> {
         if self.dropping_file {
             return dropped();
         }

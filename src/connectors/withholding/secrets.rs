@@ -11,7 +11,7 @@ use super::redaction::embedded_json;
 use super::selectors::{Layout, Selector, WILDCARD};
 use domicile_api::table_name::split;
 use domicile_erasure::export::TableColumns;
-use domicile_ledger::model::{Finding, Identifiers, Weight};
+use domicile_ledger::model::{Finding, Identifiers, Severity};
 
 /// Terms that match one word of a name, or two adjacent words.
 const SECRET_TERMS: &str = "passphrase passcode pwd pwhash passhash bcrypt salt secret credential credentials token apitoken \
@@ -90,7 +90,7 @@ pub fn unwithheld_secrets(catalog: &[TableColumns], selectors: &[Selector<'_>]) 
             "access requests export columns that look like secrets: {}. Add them to the target's withhold list",
             names.join(", ")
         );
-        Finding::new(Weight::Advice, advice)
+        Finding::new(Severity::Advice, advice)
     })
 }
 

@@ -6,7 +6,7 @@ use super::redaction::Cursor;
 use domicile_api::table_name::{split, split_path};
 use domicile_erasure::export::TableColumns;
 use domicile_ledger::export_omissions::WITHHOLD_ALL;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::workflow_file::System;
 
 /// Matches any one name in an entry.
@@ -80,7 +80,7 @@ impl Layout {
         }
     }
 
-    fn rejection(&self, entry: &str) -> Failure {
+    fn rejection(&self, entry: &str) -> TargetError {
         let cause = match self {
             Self::Tables => "the column is missing from an exported table that the entry names, or is not visible to the worker's \
              database role. Use TABLE.COLUMN or SCHEMA.TABLE.COLUMN; names are case-sensitive"
@@ -95,8 +95,8 @@ impl Layout {
             Self::Objects => "S3 objects have no fields, so only \"*\" is supported".to_owned(),
             Self::Service => "the entry must have the form COLLECTION.FIELD".to_owned(),
         };
-        Failure::new(
-            Reason::Missing,
+        TargetError::new(
+            FailureReason::Missing,
             format!(
                 "failed to apply withhold entry {entry}, so access requests cannot complete: {cause}"
             ),
@@ -214,7 +214,7 @@ pub fn resolve<'a>(
     entries: &'a [String],
     layout: &Layout,
     catalog: &[TableColumns],
-) -> Result<Vec<Selector<'a>>, Failure> {
+) -> Result<Vec<Selector<'a>>, TargetError> {
     let mut resolved = Vec::new();
     for entry in entries.iter().filter(|entry| *entry != WITHHOLD_ALL) {
         let mut selectors = interpretations(entry, layout);

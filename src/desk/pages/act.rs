@@ -12,11 +12,11 @@ use axum::extract::{Path, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use axum::{Extension, Form};
-use domicile_ledger::acts::{Acted, Deed, Refusal, RefusalReason, Seen, is_section};
-use domicile_ledger::desk::{Case, Work};
-use domicile_ledger::extension::extendable_to;
-use domicile_ledger::model::State as Stand;
-use domicile_ledger::{Act, Changed, Cursor, LedgerError, patiently};
+use domicile_ledger::acts::{ConditionalOutcome, AuditEvent, Refusal, RefusalReason, RequestVersion, is_legal_citation};
+use domicile_ledger::desk::{RequestDetails, TaskKind};
+use domicile_ledger::extension::extended_deadline;
+use domicile_ledger::model::RequestState as Stand;
+use domicile_ledger::{RequestAction, ActionOutcome, Cursor, LedgerError, retry_while_unavailable};
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -51,20 +51,20 @@ pub(super) struct Sent {
 }
 
 /// Encodes a request's version for a hidden form field.
-pub(super) fn shown(seen: Seen) -> String {
-    format!("{}.{}", word(&seen.state), seen.entry)
+pub(super) fn shown(seen: RequestVersion) -> String {
+    format!("{}.{}", word(&seen.state), seen.last_entry_id)
 }
 
-fn seen(text: &str) -> Option<Seen> {
+fn seen(text: &str) -> Option<RequestVersion> {
     let (state, entry) = text.split_once('.')?;
-    Some(Seen {
+    Some(RequestVersion {
         state: of_word(state)?,
-        entry: entry.parse().ok().filter(|entry| *entry >= 0)?,
+        last_entry_id: entry.parse().ok().filter(|entry| *entry >= 0)?,
     })
 }
 
 /// Encodes a request's position in the task list, so that the next task can open after the action.
-pub(super) fn among(work: Work, case: &Case) -> String {
+pub(super) fn among(work: TaskKind, case: &RequestDetails) -> String {
     let here = Cursor {
         at: case.view.deadline(),
         id: case.view.id,
@@ -138,11 +138,11 @@ pub(super) async fn act(
         },
     };
     let checked = match act {
-        Act::Supersede => {
+        RequestAction::Supersede => {
             closing_checks::check_replacement(&desk, id, sent.replacement.as_deref()).await
         }
         // The `close` route also closes a request whose export is ready.
-        Act::Close { .. } if seen.state == Stand::Ready && sent.confirmed.is_none() => {
+        RequestAction::Close { .. } if seen.state == Stand::Ready && sent.confirmed.is_none() => {
             closing_checks::check_downloaded(&desk, id, &sent.seen, sent.among.as_deref()).await
         }
         _ => Ok(()),
@@ -152,38 +152,38 @@ pub(super) async fn act(
     }
     let who = deeds::recorded(&visitor.user);
     let (ledger, who, act) = (&desk.writing, &*who, &act);
-    let acted = patiently(LEDGER, || ledger.act_on_seen(id, who, act, seen)).await;
+    let acted = retry_while_unavailable(LEDGER, || ledger.apply_action_if_unchanged(id, who, act, seen)).await;
     match acted {
-        Ok(Acted::Changed(Changed::Yes | Changed::Already)) => {
-            if matches!(act, Act::Approve | Act::Retry) {
-                desk.waker.wake();
+        Ok(ConditionalOutcome::Attempted(ActionOutcome::Applied | ActionOutcome::AlreadyApplied)) => {
+            if matches!(act, RequestAction::Approve | RequestAction::Retry) {
+                desk.waker.notify();
             }
             onwards(&desk, &visitor, id, sent.among.as_deref()).await
         }
-        Ok(Acted::Changed(Changed::TooLate)) => too_late(id),
-        Ok(Acted::Changed(Changed::Unknown)) => request::unknown(),
-        Ok(Acted::Changed(Changed::Own)) => undone(id, words::ANOTHER),
-        Ok(Acted::Moved(by)) => moved(id, by.as_ref(), &visitor, Timestamp::now()),
+        Ok(ConditionalOutcome::Attempted(ActionOutcome::TooLate)) => too_late(id),
+        Ok(ConditionalOutcome::Attempted(ActionOutcome::NotFound)) => request::unknown(),
+        Ok(ConditionalOutcome::Attempted(ActionOutcome::SelfApprovalDenied)) => undone(id, words::ANOTHER),
+        Ok(ConditionalOutcome::Conflict(by)) => moved(id, by.as_ref(), &visitor, Timestamp::now()),
         Err(e) => uncertain(id, &e),
     }
 }
 
 /// Parses an action that depends only on the form, not on the stored request.
-fn said(deed: &str, sent: &Sent) -> Result<Act, &'static str> {
+fn said(deed: &str, sent: &Sent) -> Result<RequestAction, &'static str> {
     // Treat an empty field as missing.
     let given = |field: &Option<String>| {
         let text = field.as_deref().map(str::trim);
         text.filter(|text| !text.is_empty()).map(str::to_owned)
     };
     Ok(match deed {
-        "approve" => Act::Approve,
-        "withdraw" => Act::Withdraw,
-        "retry" => Act::Retry,
-        "supersede" => Act::Supersede,
-        "hand-over" => Act::Close { outcome: None },
+        "approve" => RequestAction::Approve,
+        "withdraw" => RequestAction::Withdraw,
+        "retry" => RequestAction::Retry,
+        "supersede" => RequestAction::Supersede,
+        "hand-over" => RequestAction::Close { outcome: None },
         "letter" => {
             let letter = sent.letter.as_deref().and_then(of_word);
-            Act::Letter {
+            RequestAction::Letter {
                 letter: letter.ok_or("The form does not specify which letter you sent.")?,
             }
         }
@@ -195,43 +195,43 @@ fn said(deed: &str, sent: &Sent) -> Result<Act, &'static str> {
             if !known {
                 return Err("The form does not specify a valid outcome for the request.");
             }
-            Act::Close { outcome }
+            RequestAction::Close { outcome }
         }
         _ => {
             let reason = sent.reason.as_deref().and_then(of_word);
             let reason: RefusalReason = reason.ok_or("Select a reason for the denial.")?;
             let section = given(&sent.section).filter(|_| reason == RefusalReason::Exempt);
-            if reason == RefusalReason::Exempt && !section.as_deref().is_some_and(is_section) {
+            if reason == RefusalReason::Exempt && !section.as_deref().is_some_and(is_legal_citation) {
                 return Err(
                     "Enter the legal provision for the exemption, such as Civ. Code 1798.105(d)(8).",
                 );
             }
-            Act::Refuse(Refusal { reason, section })
+            RequestAction::Refuse(Refusal { reason, section })
         }
     })
 }
 
 /// Builds an extension to the latest deadline that the request's laws permit.
-async fn extension(desk: &Desk, id: Uuid, sent: &Sent) -> Result<Act, Box<Response>> {
+async fn extension(desk: &Desk, id: Uuid, sent: &Sent) -> Result<RequestAction, Box<Response>> {
     let reason = sent.reason.as_deref();
     let reason = reason.filter(|r| ["complexity", "number-of-requests", "other"].contains(r));
     let reason =
         reason.ok_or_else(|| Box::new(incomplete(id, "Select a reason for the extension.")))?;
-    let case = match desk.ledger.request(id).await {
-        Ok(read) => read.what.ok_or_else(|| Box::new(request::unknown()))?,
+    let case = match desk.ledger.get_request(id).await {
+        Ok(read) => read.value.ok_or_else(|| Box::new(request::unknown()))?,
         Err(e) => return Err(Box::new(away(&e))),
     };
     // The audit log may show that the extension notice was sent earlier.
-    let told = told_of_extension(&case.deeds, Timestamp::now());
+    let told = told_of_extension(&case.history, Timestamp::now());
     let to = match case.view.extended_to {
         // The ledger distinguishes a resubmitted form from a second extension.
         Some(to) => to,
-        None => extendable_to(&case.view, told, told).map_err(|why| {
+        None => extended_deadline(&case.view, told, told).map_err(|why| {
             let why = format!("The response deadline cannot be extended: {why}.");
             Box::new(undone(id, why))
         })?,
     };
-    Ok(Act::Extend {
+    Ok(RequestAction::Extend {
         to,
         reason: reason.to_owned(),
     })
@@ -242,18 +242,18 @@ async fn extension(desk: &Desk, id: Uuid, sent: &Sent) -> Result<Act, Box<Respon
 async fn onwards(desk: &Desk, visitor: &Visitor, id: Uuid, among: Option<&str>) -> Response {
     let here = among.and_then(|among| {
         let (work, place) = among.split_once('.')?;
-        Some((of_word::<Work>(work)?, place_of(place)?))
+        Some((of_word::<TaskKind>(work)?, place_of(place)?))
     });
     let Some((work, after)) = here.filter(|_| visitor.may.list) else {
         return see(&format!("/requests/{id}?done={id}"));
     };
     // Try later tasks first, then wrap around to those that were skipped.
     for after in [Some(after), None] {
-        let Ok(list) = desk.ledger.to_do(&[work], after, 2).await else {
+        let Ok(list) = desk.ledger.list_tasks(&[work], after, 2).await else {
             break;
         };
         // A lagging standby may still list the completed task.
-        if let Some(next) = list.what.entries.iter().find(|entry| entry.id != id) {
+        if let Some(next) = list.value.entries.iter().find(|entry| entry.id != id) {
             return see(&format!("/requests/{}?done={id}", next.id));
         }
     }
@@ -279,7 +279,7 @@ pub(super) fn see(place: &str) -> Response {
 }
 
 /// Reports that the request changed after the page was loaded.
-fn moved(id: Uuid, by: Option<&Deed>, visitor: &Visitor, now: Timestamp) -> Response {
+fn moved(id: Uuid, by: Option<&AuditEvent>, visitor: &Visitor, now: Timestamp) -> Response {
     let what = match by {
         Some(deed) => {
             let who = deeds::who(deed, &visitor.user);
@@ -337,9 +337,9 @@ mod tests {
 
     #[test]
     fn how_a_request_was_shown_is_read_back() {
-        let was = Seen {
+        let was = RequestVersion {
             state: Stand::AwaitingApproval,
-            entry: 17,
+            last_entry_id: 17,
         };
         assert_eq!(shown(was), "awaiting-approval.17");
         assert_eq!(seen(&shown(was)), Some(was));
@@ -357,13 +357,13 @@ mod tests {
         };
         assert_eq!(
             refused("exempt", " Civ. Code 1798.105(d)(8) "),
-            Ok(Act::Refuse(exempt))
+            Ok(RequestAction::Refuse(exempt))
         );
         let unknown = Refusal {
             reason: RefusalReason::NotVerifiable,
             section: None,
         };
-        assert_eq!(refused("not-verifiable", "x"), Ok(Act::Refuse(unknown)));
+        assert_eq!(refused("not-verifiable", "x"), Ok(RequestAction::Refuse(unknown)));
         for section in [
             "",
             "she is a friend",

@@ -4,8 +4,8 @@ use askama::Template;
 use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse as _, Response};
 use domicile_ledger::RequestView;
-use domicile_ledger::desk::Case;
-use domicile_ledger::model::State;
+use domicile_ledger::desk::RequestDetails;
+use domicile_ledger::model::RequestState;
 use uuid::Uuid;
 
 use super::act::incomplete;
@@ -20,8 +20,8 @@ struct DeliveryConfirmation<'a> {
     among: Option<&'a str>,
 }
 
-async fn read_case(desk: &Desk, id: Uuid) -> Result<Option<Case>, Box<Response>> {
-    Ok(desk.ledger.request(id).await.map_err(|e| away(&e))?.what)
+async fn read_case(desk: &Desk, id: Uuid) -> Result<Option<RequestDetails>, Box<Response>> {
+    Ok(desk.ledger.get_request(id).await.map_err(|e| away(&e))?.value)
 }
 
 /// Returns a confirmation page as the error if the request's export is ready and was never
@@ -33,7 +33,7 @@ pub(super) async fn check_downloaded(
     among: Option<&str>,
 ) -> Result<(), Box<Response>> {
     let case = read_case(desk, id).await?.ok_or_else(request::unknown)?;
-    if case.view.state.has_ended() || case.deeds.iter().any(|deed| deed.act == "fetch") {
+    if case.view.state.is_terminal() || case.history.iter().any(|deed| deed.action == "fetch") {
         return Ok(());
     }
     let page = DeliveryConfirmation { id, seen, among }.render();
@@ -70,7 +70,7 @@ fn validate_replacement(
         Err("The replacement must be another request, submitted after this one.")
     } else if replacement.kind != original.kind {
         Err("The replacement must be the same type of request as this one.")
-    } else if matches!(replacement.state, State::Withdrawn | State::Unreadable) {
+    } else if matches!(replacement.state, RequestState::Withdrawn | RequestState::Unreadable) {
         Err("That request was closed without being fulfilled. Submit a new replacement request.")
     } else {
         Ok(())

@@ -7,7 +7,7 @@ use axum::Extension;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
-use domicile_ledger::figures::{Year, this_year};
+use domicile_ledger::figures::{ReportingYear, current_year};
 use domicile_table::sheet;
 use jiff::Timestamp;
 use serde::Deserialize;
@@ -28,11 +28,11 @@ struct Asked {
 
 /// Returns the year that the URL selects, by default the current one. Returns `None` if the year is
 /// invalid.
-pub(super) fn year(desk: &Desk, uri: &Uri) -> Option<(i16, Year)> {
+pub(super) fn year(desk: &Desk, uri: &Uri) -> Option<(i16, ReportingYear)> {
     let Query(asked) = Query::<Asked>::try_from_uri(uri).ok()?;
-    let this = || this_year(&desk.rules.regimes, Timestamp::now());
+    let this = || current_year(&desk.rules.regimes, Timestamp::now());
     let year = asked.year.unwrap_or_else(this);
-    Some((year, Year::new(year, &desk.rules.regimes)?))
+    Some((year, ReportingYear::new(year, &desk.rules.regimes)?))
 }
 
 #[derive(Deserialize)]
@@ -134,7 +134,7 @@ async fn counted(
     let (of, year) = year(desk, uri).ok_or_else(|| misread("/figures"))?;
     // The semaphore is never closed, so this cannot fail.
     let _turn = desk.counting.acquire().await;
-    let tallies = desk.writing.figures(&year).await.map_err(|e| away(&e))?;
+    let tallies = desk.writing.compliance_metrics(&year).await.map_err(|e| away(&e))?;
     Ok((of, reports(&tallies, labels)))
 }
 

@@ -17,9 +17,9 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, RawForm, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use domicile_ledger::desk::Case;
-use domicile_ledger::model::{Channel, Kind, State as Stand};
-use domicile_ledger::{Filed, LedgerError, SealedFiling, patiently};
+use domicile_ledger::desk::RequestDetails;
+use domicile_ledger::model::{Channel, Kind, RequestState as Stand};
+use domicile_ledger::{SubmitResult, LedgerError, EncryptedSubmission, retry_while_unavailable};
 use domicile_rights::gateway::preparation::{Prepared, idempotency_key, prepare};
 use domicile_rights::gateway::validate::Sent;
 use domicile_rights::log_fields::Requests;
@@ -103,9 +103,9 @@ pub(super) async fn page(
     let mut form = Form::new(new_key());
     let again = wanted.ok().and_then(|Query(wanted)| wanted.again);
     if let Some(first) = again.filter(|_| visitor.may.get) {
-        match desk.ledger.request(first).await {
+        match desk.ledger.get_request(first).await {
             Ok(read) => {
-                if let Some(case) = read.what {
+                if let Some(case) = read.value {
                     form.ask_again(&case.view);
                 }
             }
@@ -161,15 +161,15 @@ pub(super) async fn file(
         .await
         .as_deref()
     {
-        Ok([Filed::New]) => see(
+        Ok([SubmitResult::Created]) => see(
             id,
             find_open_duplicate(&desk, &visitor, &prepared.filing, id).await,
         ),
-        Ok([Filed::Same(first)]) => see(
+        Ok([SubmitResult::Duplicate(first)]) => see(
             *first,
             find_open_duplicate(&desk, &visitor, &prepared.filing, *first).await,
         ),
-        Ok([Filed::Conflict(first)]) => {
+        Ok([SubmitResult::Conflict(first)]) => {
             let said = format!(
                 "You already submitted this form as request {}, with different values. That request is unchanged, and the new \
                  values were not saved. To create a separate request with the new values, submit the form again.",
@@ -223,17 +223,17 @@ fn prepared(desk: &Desk, visitor: &Visitor, form: &Form) -> Result<Prepared, Ref
 pub(super) async fn file_all(
     desk: &Desk,
     visitor: &Visitor,
-    sealed: &[SealedFiling],
-) -> Result<Vec<Filed>, LedgerError> {
+    sealed: &[EncryptedSubmission],
+) -> Result<Vec<SubmitResult>, LedgerError> {
     let who = deeds::recorded(&visitor.user);
     let (ledger, targets, who) = (&desk.writing, &*desk.rules.targets, &*who);
-    let filed = patiently(LEDGER, || ledger.file_at_desk(sealed, targets, who)).await?;
+    let filed = retry_while_unavailable(LEDGER, || ledger.submit_from_desk(sealed, targets, who)).await?;
     let each = sealed.iter().zip(&filed);
-    let new = each.filter(|(_, filed)| **filed == Filed::New);
+    let new = each.filter(|(_, filed)| **filed == SubmitResult::Created);
     let new = Requests(new.map(|(sealed, _)| sealed.id));
     if !new.is_empty() {
         info!(request = %new, "request accepted");
-        desk.waker.wake();
+        desk.waker.notify();
     }
     Ok(filed)
 }
@@ -355,7 +355,7 @@ pub(super) async fn filed(
         Err(e) => return away(&e),
     };
     // Without the verb `get`, users can see only the requests that they submitted.
-    if !visitor.may.get && !deeds::filed_by(&visitor.user, &case.deeds) {
+    if !visitor.may.get && !deeds::filed_by(&visitor.user, &case.history) {
         return forbidden(&desk, &visitor, "get");
     }
     let view = case.view;
@@ -385,12 +385,12 @@ pub(super) async fn filed(
 
 /// Reads a request that was just committed on the primary, retrying while the standby that responds
 /// lacks it.
-async fn just_filed(desk: &Desk, id: Uuid) -> Result<Option<Case>, LedgerError> {
+async fn just_filed(desk: &Desk, id: Uuid) -> Result<Option<RequestDetails>, LedgerError> {
     for _ in 1..TRIES {
-        if let Some(case) = desk.ledger.request(id).await?.what {
+        if let Some(case) = desk.ledger.get_request(id).await?.value {
             return Ok(Some(case));
         }
         sleep(PAUSE).await;
     }
-    Ok(desk.ledger.request(id).await?.what)
+    Ok(desk.ledger.get_request(id).await?.value)
 }

@@ -11,9 +11,9 @@ use axum::extract::{Query, State};
 use axum::http::HeaderMap;
 use axum::response::Response;
 use axum::{Extension, Form};
-use domicile_ledger::desk::Entry;
-use domicile_ledger::spelling::{codes, plain, telephones, texts, trim, trimmed_texts};
-use domicile_ledger::{LedgerError, patiently};
+use domicile_ledger::desk::RequestRow;
+use domicile_ledger::spelling::{code_variants, normalize, phone_variants, text_variants, trim, trimmed_text_variants};
+use domicile_ledger::{LedgerError, retry_while_unavailable};
 use serde::Deserialize;
 use tracing::warn;
 use uuid::Uuid;
@@ -35,8 +35,8 @@ pub(super) struct Line {
     pub(super) status: words::Badge,
 }
 
-impl From<&Entry> for Line {
-    fn from(entry: &Entry) -> Self {
+impl From<&RequestRow> for Line {
+    fn from(entry: &RequestRow) -> Self {
         Self {
             id: entry.id,
             short: short(entry.id),
@@ -94,7 +94,7 @@ pub(super) async fn page(
         }
         Some(look) => {
             let who = deeds::recorded(&visitor.user);
-            match desk.writing.found(look.parse().unwrap_or(0), &who).await {
+            match desk.writing.search_results(look.parse().unwrap_or(0), &who).await {
                 Ok(found) => found,
                 Err(e) => return away(&e),
             }
@@ -139,7 +139,7 @@ pub(super) async fn search(
     let hashes: Vec<_> = hashes.collect();
     let who = deeds::recorded(&visitor.user);
     let (ledger, who, hashes) = (&desk.writing, &*who, &*hashes);
-    match patiently(LEDGER, || ledger.search(hashes, who)).await {
+    match retry_while_unavailable(LEDGER, || ledger.search_subject(hashes, who)).await {
         Ok(Some(look)) => see(&format!("/find?look={look}")),
         Ok(None) => see(&format!("/find?look={MANY}")),
         Err(e) => {
@@ -156,12 +156,12 @@ fn spellings(value: &str) -> Vec<String> {
     let small = trimmed.to_lowercase();
     let mut all = vec![value.to_owned(), small.clone()];
     for of in [trimmed, &small] {
-        all.extend(texts(of));
-        all.extend(trimmed_texts(of));
+        all.extend(text_variants(of));
+        all.extend(trimmed_text_variants(of));
     }
-    all.extend(codes(trimmed));
-    all.extend(telephones(trimmed, None));
-    let found_by: Vec<String> = all.iter().map(|value| plain(value)).collect();
+    all.extend(code_variants(trimmed));
+    all.extend(phone_variants(trimmed, None));
+    let found_by: Vec<String> = all.iter().map(|value| normalize(value)).collect();
     all.extend(found_by);
     all.sort_unstable();
     all.dedup();

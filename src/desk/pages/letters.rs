@@ -9,7 +9,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, header};
 use axum::response::Response;
-use domicile_ledger::desk::Work;
+use domicile_ledger::desk::TaskKind;
 use domicile_ledger::model::Identifiers;
 use jiff::Timestamp;
 use serde::Deserialize;
@@ -128,7 +128,7 @@ async fn render(
             text,
             unwritten: unwritten.flatten(),
             word: act::word(&draft.letter),
-            sent: sent(&case.deeds, draft.letter)
+            sent: sent(&case.history, draft.letter)
                 .map(|deed| (deeds::who(deed, &visitor.user), deed.at.into())),
         }
     };
@@ -144,11 +144,11 @@ async fn render(
         },
         mistakes: own.mistakes,
         language,
-        seen: act::shown(case.seen()),
-        among: response_pending.then(|| act::among(Work::Respond, &case)),
+        seen: act::shown(case.version()),
+        among: response_pending.then(|| act::among(TaskKind::Respond, &case)),
         may_say: visitor.may.update,
         may_show_contact: visitor.may.identify
-            && (response_pending || !case.view.state.has_ended()),
+            && (response_pending || !case.view.state.is_terminal()),
         contact,
         identifier_labels: desk.identifier_labels.clone(),
         extended: case.view.extended_to.is_some(),

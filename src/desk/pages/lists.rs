@@ -11,9 +11,9 @@ use axum::extract::{Query, State};
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use domicile_ledger::Cursor;
-use domicile_ledger::desk::{Entry, OpenFilter};
-use domicile_ledger::instances::Answer;
-use domicile_ledger::model::{Kind, State as Stand};
+use domicile_ledger::desk::{RequestRow, OpenFilter};
+use domicile_ledger::instances::ReadResult;
+use domicile_ledger::model::{Kind, RequestState as Stand};
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -131,7 +131,7 @@ pub(super) struct Ended {
 }
 
 impl Line {
-    pub(super) fn of(entry: &Entry, now: Timestamp) -> Self {
+    pub(super) fn of(entry: &RequestRow, now: Timestamp) -> Self {
         let claim = claim(entry);
         Self {
             id: entry.id,
@@ -149,7 +149,7 @@ impl Line {
     }
 }
 
-fn progress(entry: &Entry) -> String {
+fn progress(entry: &RequestRow) -> String {
     if entry.held {
         return "On hold: some data is not covered by the workflow's rules".to_owned();
     }
@@ -192,7 +192,7 @@ pub(super) async fn open(
     let Some((asked, filter, after)) = filter(&uri, now) else {
         return misread(path);
     };
-    let read = match desk.ledger.open(&filter, after, PAGE + 1).await {
+    let read = match desk.ledger.list_open(&filter, after, PAGE + 1).await {
         Ok(read) => read,
         Err(e) => return away(&e),
     };
@@ -207,8 +207,8 @@ pub(super) async fn open(
         states: choices(&OPEN, words::state, &asked.state),
         kinds: choices(&KINDS, words::kind, &asked.kind),
         dates: dates.collect(),
-        next: next(&read.what).map(|last| asked.then(path, last)),
-        lines: lines(&read.what, now),
+        next: next(&read.value).map(|last| asked.then(path, last)),
+        lines: lines(&read.value, now),
         first: asked.after.is_empty(),
         closed: false,
     };
@@ -291,9 +291,9 @@ pub(super) async fn ended(
             list_by_outcome(&desk.ledger, state, kind, before).await
         }
         states => {
-            let read = desk.ledger.ended(states, kind, before, PAGE + 1).await;
-            read.map(|Answer { what, as_of }| Answer {
-                what: ClosedPage {
+            let read = desk.ledger.list_closed(states, kind, before, PAGE + 1).await;
+            read.map(|ReadResult { value: what, as_of }| ReadResult {
+                value: ClosedPage {
                     next: next(&what),
                     entries: what,
                 },
@@ -313,8 +313,8 @@ pub(super) async fn ended(
         states: outcomes,
         kinds: choices(&KINDS, words::kind, &asked.kind),
         dates: Vec::new(),
-        next: read.what.next.map(|last| asked.then(path, last)),
-        lines: lines(&read.what.entries, now),
+        next: read.value.next.map(|last| asked.then(path, last)),
+        lines: lines(&read.value.entries, now),
         first: before.is_none(),
         closed: true,
     };
@@ -328,16 +328,16 @@ pub(super) async fn ended(
     page.answer(&desk, &headers, &body)
 }
 
-fn lines(entries: &[Entry], now: Timestamp) -> Vec<Line> {
+fn lines(entries: &[RequestRow], now: Timestamp) -> Vec<Line> {
     let shown = entries.iter().take(usize::from(PAGE));
     shown.map(|entry| Line::of(entry, now)).collect()
 }
 
 /// Returns the cursor of the next page, if any. The query reads one row more than a page shows.
-fn next(entries: &[Entry]) -> Option<Cursor> {
+fn next(entries: &[RequestRow]) -> Option<Cursor> {
     let shown = usize::from(PAGE);
     let last = entries.get(shown - 1).filter(|_| entries.len() > shown);
-    last.map(Entry::cursor)
+    last.map(RequestRow::cursor)
 }
 
 #[cfg(test)]

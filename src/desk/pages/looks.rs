@@ -11,7 +11,7 @@ use axum::extract::rejection::FormRejection;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use axum::{Extension, Form};
-use domicile_ledger::patiently;
+use domicile_ledger::retry_while_unavailable;
 use serde::Deserialize;
 
 use super::act::{LEDGER, see};
@@ -46,7 +46,7 @@ pub(super) async fn page(
     if !visitor.may.approve {
         return forbidden(&desk, &visitor, "approve");
     }
-    let stopped = match desk.writing.stopped().await {
+    let stopped = match desk.writing.rate_limited_users().await {
         Ok(stopped) => stopped,
         Err(e) => return away(&e),
     };
@@ -81,7 +81,7 @@ pub(super) async fn permit(
     };
     let who = deeds::recorded(&visitor.user);
     let (ledger, user, who) = (&desk.writing, &*sent.user, &*who);
-    match patiently(LEDGER, || ledger.permit(user, who)).await {
+    match retry_while_unavailable(LEDGER, || ledger.reset_access_limit(user, who)).await {
         // If nothing changed, the user is no longer limited, and the page shows that.
         Ok(_) => see("/looks"),
         Err(e) => away(&e),

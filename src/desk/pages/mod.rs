@@ -54,7 +54,7 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{Html, IntoResponse as _, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
-use domicile_ledger::instances::{Answer, FRESH};
+use domicile_ledger::instances::{ReadResult, MAX_FRESH_AGE};
 use domicile_ledger::{Cursor, LedgerError};
 use domicile_shared::html::escaped;
 use jiff::{SignedDuration, Timestamp};
@@ -208,7 +208,7 @@ impl Truth {
         }
     }
 
-    fn of<T>(answer: &Answer<T>, now: Timestamp) -> Self {
+    fn of<T>(answer: &ReadResult<T>, now: Timestamp) -> Self {
         let age = answer.age();
         let at = age.and_then(|age| now.checked_sub(SignedDuration::try_from(age).ok()?).ok());
         Self {
@@ -331,7 +331,7 @@ impl Page<'_> {
             signs_out: desk.reception.signs_out(),
             truth: self.truth,
             tag,
-            fresh_seconds: FRESH.as_secs(),
+            fresh_seconds: MAX_FRESH_AGE.as_secs(),
             body,
         }
     }

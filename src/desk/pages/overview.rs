@@ -96,7 +96,7 @@ pub(super) async fn page(
         Ok(counts) => counts,
         Err(e) => return away(&e),
     };
-    let next = match desk.ledger.open(&filter, None, NEXT_DEADLINES).await {
+    let next = match desk.ledger.list_open(&filter, None, NEXT_DEADLINES).await {
         Ok(next) => next,
         Err(e) => return away(&e),
     };
@@ -108,7 +108,7 @@ pub(super) async fn page(
         truth: Truth::of(&counts, now),
         secret: false,
     };
-    let overview = &counts.what;
+    let overview = &counts.value;
     let week_width = 100.0 / f32::from(WEEKS);
     let body = OverviewPage {
         tiles: tiles(overview),
@@ -122,7 +122,7 @@ pub(super) async fn page(
         reached_limit: overview
             .truncated
             .then(|| words::capped_count(OVERVIEW_LIMIT, u32::MAX)),
-        lines: next.what.iter().map(|entry| Line::of(entry, now)).collect(),
+        lines: next.value.iter().map(|entry| Line::of(entry, now)).collect(),
         closed: false,
     };
     page.answer(&desk, &headers, &body)

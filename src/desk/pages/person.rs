@@ -10,10 +10,10 @@ use axum::Extension;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::Response;
-use domicile_ledger::looks::Looked;
-use domicile_ledger::model::{Identifiers, Message};
-use domicile_ledger::patiently;
-use domicile_ledger::sealing::{Keyring, SecrecyError};
+use domicile_ledger::looks::SubjectAccess;
+use domicile_ledger::model::{Identifiers, SubjectMessage};
+use domicile_ledger::retry_while_unavailable;
+use domicile_ledger::sealing::{Keyring, CryptoError};
 use domicile_rights::gateway::archive::Contents;
 use domicile_rights::gateway::sending::send;
 use domicile_rules::deadlines::received_on;
@@ -32,7 +32,7 @@ use crate::visitor::Visitor;
 pub(super) struct Person {
     pub(super) identifiers: Identifiers,
     /// The message that came with the request.
-    pub(super) message: Option<Message>,
+    pub(super) message: Option<SubjectMessage>,
 }
 
 /// Returns the decrypted data subject of a request, or an error page.
@@ -43,14 +43,14 @@ pub(super) async fn look(
 ) -> Result<Person, Box<Response>> {
     let who = deeds::recorded(&visitor.user);
     let (ledger, who) = (&desk.writing, &*who);
-    let looked = patiently(LEDGER, || ledger.look(id, who)).await;
+    let looked = retry_while_unavailable(LEDGER, || ledger.access_subject(id, who)).await;
     let sealed = match looked.map_err(|e| away(&e))? {
-        Looked::At(sealed) => sealed,
-        Looked::Gone => {
+        SubjectAccess::Granted(sealed) => sealed,
+        SubjectAccess::NotFound => {
             let why = "The request is closed, and its identifiers and contact address are no longer stored.";
             return Err(refused(id, why, StatusCode::GONE));
         }
-        Looked::TooMany => {
+        SubjectAccess::RateLimited => {
             warn!("blocked a data subject lookup: the user reached the hourly limit");
             return Err(Box::new(looks::stopped()));
         }
@@ -59,9 +59,9 @@ pub(super) async fn look(
     let (epoch, key) = (sealed.key_epoch, &*sealed.wrapped_key);
     let opened = || {
         let message = sealed.message.as_ref();
-        let message = message.map(|m| keyring.open_message(id, epoch, key, m));
+        let message = message.map(|m| keyring.decrypt_message(id, epoch, key, m));
         Ok(Person {
-            identifiers: keyring.open(id, epoch, key, &sealed.sealed)?,
+            identifiers: keyring.decrypt_identifiers(id, epoch, key, &sealed.ciphertext)?,
             message: message.transpose()?,
         })
     };
@@ -91,11 +91,11 @@ async fn copied(desk: &Desk, visitor: &Visitor, id: Uuid) -> Result<Response, Bo
         let why = "The desk is already serving the maximum number of export downloads. Try again in a moment.";
         refused(id, why, StatusCode::SERVICE_UNAVAILABLE)
     })?;
-    let read = desk.ledger.request(id).await.map_err(|e| away(&e))?;
-    let case = read.what.ok_or_else(unknown)?;
+    let read = desk.ledger.get_request(id).await.map_err(|e| away(&e))?;
+    let case = read.value.ok_or_else(unknown)?;
     let who = deeds::recorded(&visitor.user);
     let (ledger, who) = (&desk.writing, &*who);
-    let archive = patiently(LEDGER, || ledger.copy(id, who)).await;
+    let archive = retry_while_unavailable(LEDGER, || ledger.access_archive(id, who)).await;
     let archive = archive.map_err(|e| away(&e))?;
     // The omissions come from `details`, which a lagging standby may have returned from before the
     // export finished.
@@ -107,7 +107,7 @@ async fn copied(desk: &Desk, visitor: &Visitor, id: Uuid) -> Result<Response, Bo
             refused(id, why, StatusCode::GONE)
         })?;
     let keyring = keyring(desk, &format!("/requests/{id}"))?;
-    let key = keyring.piece_key(id, archive.key_epoch, &archive.wrapped_key);
+    let key = keyring.chunk_key(id, archive.key_epoch, &archive.wrapped_key);
     let key = key.map_err(|why| unreadable(id, &why))?;
     let contents = Contents {
         request: id,
@@ -121,7 +121,7 @@ async fn copied(desk: &Desk, visitor: &Visitor, id: Uuid) -> Result<Response, Bo
     let fetch = move |lane, first| {
         let ledger = ledger.clone();
         async move {
-            let fetched = patiently(LEDGER, || ledger.copy_pieces(id, lane, first)).await;
+            let fetched = retry_while_unavailable(LEDGER, || ledger.read_chunks_for_desk(id, lane, first)).await;
             fetched.map_err(|e| e.to_string())
         }
         .boxed()
@@ -133,7 +133,7 @@ async fn copied(desk: &Desk, visitor: &Visitor, id: Uuid) -> Result<Response, Bo
 /// Loads the workflow's encryption keys. On failure, returns an error page that links to
 /// `back_url`.
 pub(super) fn keyring(desk: &Desk, back: &str) -> Result<Keyring, Box<Response>> {
-    Keyring::read(&desk.keys).map_err(|e| {
+    Keyring::load(&desk.keys).map_err(|e| {
         warn!(error = format!("{e:#}"), "failed to read the encryption keys of the workflow");
         let why = "The desk cannot read the workflow's encryption keys. Ask the workflow administrator to check the desk's logs.";
         let notice = Notice::new("Encryption keys unavailable").says(why).link(back, "Back");
@@ -141,7 +141,7 @@ pub(super) fn keyring(desk: &Desk, back: &str) -> Result<Keyring, Box<Response>>
     })
 }
 
-fn unreadable(id: Uuid, why: &SecrecyError) -> Box<Response> {
+fn unreadable(id: Uuid, why: &CryptoError) -> Box<Response> {
     warn!(error = %why, "failed to decrypt the data of a request");
     let why = format!("The data of this request cannot be shown: {why}.");
     refused(id, &why, StatusCode::SERVICE_UNAVAILABLE)

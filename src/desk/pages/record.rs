@@ -8,8 +8,8 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::http::HeaderMap;
 use axum::response::Response;
-use domicile_ledger::acts::Deed;
-use domicile_ledger::{LedgerError, patiently};
+use domicile_ledger::acts::AuditEvent;
+use domicile_ledger::{LedgerError, retry_while_unavailable};
 use domicile_rights::gateway::record_file::send;
 use domicile_rules::record::file::Entry;
 use futures::FutureExt as _;
@@ -61,7 +61,7 @@ struct AuditRow {
 #[derive(Deserialize)]
 struct EntryText {
     #[serde(flatten)]
-    action: Deed,
+    action: AuditEvent,
     request: Option<Uuid>,
 }
 
@@ -114,7 +114,7 @@ async fn read_entries(
 ) -> Result<(Vec<AuditRow>, Option<u64>), LedgerError> {
     let (mut rows, mut after) = (Vec::new(), filter.after);
     for _ in 0..MAX_BATCHES_PER_PAGE {
-        let batch = patiently(LEDGER, || desk.writing.record_at_desk(after)).await?;
+        let batch = retry_while_unavailable(LEDGER, || desk.writing.read_audit_log_for_desk(after)).await?;
         if batch.is_empty() {
             return Ok((rows, None));
         }
@@ -177,7 +177,7 @@ pub(super) async fn download(State(desk): State<Arc<Desk>>, Extension(visitor): 
     let ledger = desk.writing.clone();
     let fetch = move |after| {
         let ledger = ledger.clone();
-        async move { patiently(LEDGER, || ledger.record_at_desk(after)).await }.boxed()
+        async move { retry_while_unavailable(LEDGER, || ledger.read_audit_log_for_desk(after)).await }.boxed()
     };
     let sent = send(&desk.namespace, &desk.workflow, Box::new(fetch)).await;
     sent.unwrap_or_else(|e| away(&e))

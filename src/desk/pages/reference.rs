@@ -9,7 +9,7 @@ use axum::http::HeaderMap;
 use axum::response::Response;
 use axum::{Extension, Form};
 use domicile_ledger::LedgerError;
-use domicile_ledger::desk::Entry;
+use domicile_ledger::desk::RequestRow;
 use serde::Deserialize;
 use tracing::warn;
 use uuid::Uuid;
@@ -121,7 +121,7 @@ pub(super) async fn matches(
     page.answer(&desk, &headers, &MatchesPage { reference, found })
 }
 
-async fn find_requests(desk: &Desk, suffix: &str) -> Result<Vec<Entry>, LedgerError> {
+async fn find_requests(desk: &Desk, suffix: &str) -> Result<Vec<RequestRow>, LedgerError> {
     // Slow queries run one at a time, so that they cannot occupy the connections that user actions need.
     let _permit = desk.counting.acquire().await;
     desk.writing.find_by_id_suffix(suffix, PAGE).await

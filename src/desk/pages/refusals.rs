@@ -3,9 +3,9 @@
 //! A refusal is not a state: the ledger stores a refused deletion or access request as withdrawn, and a refused correction or opt-out
 //! as closed. So the desk reads batches in those states and filters them by outcome.
 
-use domicile_ledger::desk::Entry;
-use domicile_ledger::instances::{Answer, Instances};
-use domicile_ledger::model::{Kind, State};
+use domicile_ledger::desk::RequestRow;
+use domicile_ledger::instances::{ReadResult, LedgerReader};
+use domicile_ledger::model::{Kind, RequestState};
 use domicile_ledger::{Cursor, LedgerError};
 
 use super::PAGE;
@@ -15,51 +15,51 @@ const BATCH_SIZE: u16 = 500;
 
 /// One page of closed requests, newest first.
 pub(super) struct ClosedPage {
-    pub(super) entries: Vec<Entry>,
+    pub(super) entries: Vec<RequestRow>,
     /// Where the next page starts. A page may be short, or empty, and still have a successor.
     pub(super) next: Option<Cursor>,
 }
 
 /// Lists the refused requests, or with `state` the requests in that state that were not refused.
 pub(super) async fn list_by_outcome(
-    ledger: &Instances,
-    state: Option<State>,
+    ledger: &LedgerReader,
+    state: Option<RequestState>,
     kind: Option<Kind>,
     before: Option<Cursor>,
-) -> Result<Answer<ClosedPage>, LedgerError> {
+) -> Result<ReadResult<ClosedPage>, LedgerError> {
     let first = ledger
-        .ended(
-            &[state.unwrap_or(State::Withdrawn)],
+        .list_closed(
+            &[state.unwrap_or(RequestState::Withdrawn)],
             kind,
             before,
             BATCH_SIZE,
         )
         .await?;
-    let (mut as_of, mut batches) = (first.as_of, vec![first.what]);
+    let (mut as_of, mut batches) = (first.as_of, vec![first.value]);
     if state.is_none() {
         // Each type has its own index range, so completed deletions need not be read.
         for closed in [Kind::Access, Kind::Correction, Kind::OptOut] {
             if kind.is_none_or(|kind| kind == closed) {
                 let batch = ledger
-                    .ended(&[State::Closed], Some(closed), before, BATCH_SIZE)
+                    .list_closed(&[RequestState::Closed], Some(closed), before, BATCH_SIZE)
                     .await?;
                 as_of = as_of.min(batch.as_of);
-                batches.push(batch.what);
+                batches.push(batch.value);
             }
         }
     }
     let what = merge_batches(batches, state.is_none());
-    Ok(Answer { what, as_of })
+    Ok(ReadResult { value: what, as_of })
 }
 
-fn merge_batches(batches: Vec<Vec<Entry>>, refused: bool) -> ClosedPage {
+fn merge_batches(batches: Vec<Vec<RequestRow>>, refused: bool) -> ClosedPage {
     let order = |cursor: Cursor| (cursor.at, cursor.id);
     // Beyond the end of a full batch, entries of that batch's state are missing.
     let full = batches
         .iter()
         .filter_map(|batch| batch.get(usize::from(BATCH_SIZE) - 1));
-    let mut next = full.map(Entry::cursor).max_by_key(|cursor| order(*cursor));
-    let mut entries: Vec<Entry> = batches.into_iter().flatten().collect();
+    let mut next = full.map(RequestRow::cursor).max_by_key(|cursor| order(*cursor));
+    let mut entries: Vec<RequestRow> = batches.into_iter().flatten().collect();
     entries.retain(|entry| {
         (entry.outcome.as_deref() == Some("refused")) == refused
             && Some(order(entry.cursor())) >= next.map(order)
@@ -67,7 +67,7 @@ fn merge_batches(batches: Vec<Vec<Entry>>, refused: bool) -> ClosedPage {
     entries.sort_by_key(|entry| std::cmp::Reverse(order(entry.cursor())));
     if entries.len() > usize::from(PAGE) {
         entries.truncate(usize::from(PAGE));
-        next = entries.last().map(Entry::cursor);
+        next = entries.last().map(RequestRow::cursor);
     }
     ClosedPage { entries, next }
 }
@@ -80,7 +80,7 @@ mod tests {
 
     use super::*;
 
-    fn closed_at(second: u16, refused: bool) -> Entry {
+    fn closed_at(second: u16, refused: bool) -> RequestRow {
         let at = Timestamp::from_second(second.into()).unwrap();
         let entry = json!({
             "id": Uuid::from_u128(second.into()), "kind": "deletion", "regimes": [], "channel": "api", "state": "withdrawn",
@@ -91,7 +91,7 @@ mod tests {
 
     #[test]
     fn a_page_ends_where_a_full_batch_ends() {
-        let full: Vec<Entry> = (100..100 + BATCH_SIZE)
+        let full: Vec<RequestRow> = (100..100 + BATCH_SIZE)
             .rev()
             .map(|s| closed_at(s, s == 200))
             .collect();

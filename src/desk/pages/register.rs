@@ -13,8 +13,8 @@ use axum::body::Body as Stream;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
-use domicile_ledger::figures::{RegisterPart, Registered, Year};
-use domicile_ledger::{LedgerError, patiently};
+use domicile_ledger::figures::{RegisterPage, RegisterEntry, ReportingYear};
+use domicile_ledger::{LedgerError, retry_while_unavailable};
 use domicile_rights::gateway::delivery::Delivery;
 use domicile_table::sheet;
 use futures::stream::try_unfold;
@@ -52,8 +52,8 @@ struct Line {
     late: bool,
 }
 
-impl From<&Registered> for Line {
-    fn from(request: &Registered) -> Self {
+impl From<&RegisterEntry> for Line {
+    fn from(request: &RegisterEntry) -> Self {
         Self {
             id: request.id,
             short: short(request.id),
@@ -61,7 +61,7 @@ impl From<&Registered> for Line {
             kind: words::kind(request.kind),
             answer: match &request.reason {
                 Some(reason) => words::capitalize(&refusal(Some(reason), &request.grounds)),
-                None => words::capitalize(words::answered(request.answer)),
+                None => words::capitalize(words::answered(request.disposition)),
             },
             late: request.late,
         }
@@ -95,7 +95,7 @@ pub(super) async fn page(
         Some(seed) => {
             // The semaphore is never closed, so this cannot fail.
             let _turn = desk.counting.acquire().await;
-            match desk.writing.sample(&year, seed, SAMPLE).await {
+            match desk.writing.sample_register(&year, seed, SAMPLE).await {
                 Ok(sample) => Some(sample.iter().map(Line::from).collect()),
                 Err(e) => return away(&e),
             }
@@ -152,13 +152,13 @@ pub(super) async fn table(
 }
 
 /// The batch to send next, and whether it is the first.
-type Place = (Option<RegisterPart>, bool);
+type Place = (Option<RegisterPage>, bool);
 
 async fn next(
     desk: &Desk,
-    year: &Year,
+    year: &ReportingYear,
     labels: Labels,
-    sent: Option<RegisterPart>,
+    sent: Option<RegisterPage>,
     begins: bool,
 ) -> io::Result<Option<(String, Place)>> {
     let Some(sent) = sent else {
@@ -187,6 +187,6 @@ async fn next(
     Ok(Some((text, (next, false))))
 }
 
-async fn part(desk: &Desk, year: &Year, after: Option<Uuid>) -> Result<RegisterPart, LedgerError> {
-    patiently(LEDGER, || desk.writing.register(year, after, PART)).await
+async fn part(desk: &Desk, year: &ReportingYear, after: Option<Uuid>) -> Result<RegisterPage, LedgerError> {
+    retry_while_unavailable(LEDGER, || desk.writing.register_page(year, after, PART)).await
 }

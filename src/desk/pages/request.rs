@@ -9,9 +9,9 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse as _, Response};
-use domicile_ledger::acts::{Deed, Letter};
-use domicile_ledger::desk::{Case, Work};
-use domicile_ledger::model::State as Stand;
+use domicile_ledger::acts::{AuditEvent, Letter};
+use domicile_ledger::desk::{RequestDetails, TaskKind};
+use domicile_ledger::model::RequestState as Stand;
 use domicile_ledger::{RequestView, StepState};
 use jiff::Timestamp;
 use serde::Deserialize;
@@ -196,14 +196,14 @@ pub(super) async fn read(
     visitor: &Visitor,
     id: &str,
     now: Timestamp,
-) -> Result<(Case, Truth), Box<Response>> {
+) -> Result<(RequestDetails, Truth), Box<Response>> {
     if !visitor.may.get {
         return Err(Box::new(forbidden(desk, visitor, "get")));
     }
     let id = id.parse().map_err(|_| unknown())?;
-    let read = desk.ledger.request(id).await.map_err(|e| away(&e))?;
+    let read = desk.ledger.get_request(id).await.map_err(|e| away(&e))?;
     let truth = Truth::of(&read, now);
-    Ok((read.what.ok_or_else(unknown)?, truth))
+    Ok((read.value.ok_or_else(unknown)?, truth))
 }
 
 async fn answer(
@@ -230,7 +230,7 @@ async fn answer(
         truth,
         secret: person.is_some(),
     };
-    let closed = case.view.state.has_ended();
+    let closed = case.view.state.is_terminal();
     let mut body = body(desk, case, before, visitor, now);
     if let Some(mut person) = person {
         if closed {
@@ -244,9 +244,9 @@ async fn answer(
 
 /// Returns the latest audit event of a request if `user` caused it.
 async fn before_this(desk: &Desk, id: Uuid, visitor: &Visitor) -> Option<Before> {
-    let case = desk.ledger.request(id).await.ok()?.what?;
-    let own = |deed: &&Deed| deed.by.as_ref() == Some(&deeds::recorded(&visitor.user));
-    let deed = case.deeds.first().filter(own)?;
+    let case = desk.ledger.get_request(id).await.ok()?.value?;
+    let own = |deed: &&AuditEvent| deed.by.as_ref() == Some(&deeds::recorded(&visitor.user));
+    let deed = case.history.first().filter(own)?;
     Some(Before {
         id,
         short: super::short(id),
@@ -265,14 +265,14 @@ pub(super) fn unknown() -> Response {
 }
 
 /// Returns the task that the request is waiting for. Must agree with the ledger's task list.
-fn work(view: &RequestView) -> Option<Work> {
+fn work(view: &RequestView) -> Option<TaskKind> {
     match view.state {
-        Stand::AwaitingApproval => Some(Work::Approve),
-        Stand::Ready => Some(Work::HandOver),
+        Stand::AwaitingApproval => Some(TaskKind::Approve),
+        Stand::Ready => Some(TaskKind::DeliverExport),
         Stand::InReview if view.held => None,
-        Stand::InReview if view.kind.is_by_hand() => Some(Work::CarryOut),
-        Stand::InReview => Some(Work::NobodyFound),
-        Stand::Open => (!unidentified(view).is_empty()).then_some(Work::FileAgain),
+        Stand::InReview if view.kind.is_by_hand() => Some(TaskKind::ExecuteManually),
+        Stand::InReview => Some(TaskKind::ReviewNoMatch),
+        Stand::Open => (!unidentified(view).is_empty()).then_some(TaskKind::Resubmit),
         _ => None,
     }
 }
@@ -289,21 +289,21 @@ fn unidentified(view: &RequestView) -> Vec<String> {
 
 fn body(
     desk: &Desk,
-    case: Case,
+    case: RequestDetails,
     before: Option<Before>,
     visitor: &Visitor,
     now: Timestamp,
 ) -> Body {
     let response_pending = case.is_response_pending();
-    let work = work(&case.view).or(response_pending.then_some(Work::Respond));
-    let takes_another = work == Some(Work::Approve) && deeds::filed_by(&visitor.user, &case.deeds);
+    let work = work(&case.view).or(response_pending.then_some(TaskKind::Respond));
+    let takes_another = work == Some(TaskKind::Approve) && deeds::filed_by(&visitor.user, &case.history);
     let mut offers = Offers::of(&case, work, visitor.may, now);
     offers.approve &= !takes_another;
-    let seen = act::shown(case.seen());
+    let seen = act::shown(case.version());
     let among = work.map(|work| act::among(work, &case));
-    let Case {
+    let RequestDetails {
         view,
-        deeds,
+        history: deeds,
         response,
         ..
     } = case;
@@ -316,7 +316,7 @@ fn body(
     };
     let deadline = view.deadline();
     let outcome = view.decision.as_ref().and_then(|d| d.outcome.clone());
-    let ended = view.state.has_ended();
+    let ended = view.state.is_terminal();
     Body {
         identifier_labels: desk.identifier_labels.clone(),
         id: view.id,

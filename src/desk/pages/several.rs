@@ -9,10 +9,10 @@ use axum::Extension;
 use axum::extract::{RawForm, State};
 use axum::http::StatusCode;
 use axum::response::Response;
-use domicile_ledger::acts::Several;
-use domicile_ledger::desk::Work;
-use domicile_ledger::model::State as Stand;
-use domicile_ledger::{Act, LedgerError, patiently};
+use domicile_ledger::acts::BulkOutcome;
+use domicile_ledger::desk::TaskKind;
+use domicile_ledger::model::RequestState as Stand;
+use domicile_ledger::{RequestAction, LedgerError, retry_while_unavailable};
 use jiff::Timestamp;
 use tracing::warn;
 use uuid::Uuid;
@@ -45,15 +45,15 @@ pub(super) struct Offer {
 
 impl Offer {
     /// Returns the bulk actions for `task` that the permissions allow.
-    pub(super) fn of(work: Work, may: Permissions) -> Vec<Self> {
+    pub(super) fn of(work: TaskKind, may: Permissions) -> Vec<Self> {
         match work {
-            Work::Approve if may.approve => vec![Self {
+            TaskKind::Approve if may.approve => vec![Self {
                 deed: "approve",
                 label: "Approve",
                 done: "approved",
                 state: Stand::AwaitingApproval,
             }],
-            Work::NobodyFound if may.update => vec![
+            TaskKind::ReviewNoMatch if may.update => vec![
                 Self {
                     deed: "close",
                     label: "Close as no match",
@@ -71,18 +71,18 @@ impl Offer {
         }
     }
 
-    fn act(self) -> Act {
+    fn act(self) -> RequestAction {
         match self.deed {
-            "approve" => Act::Approve,
-            "retry" => Act::Retry,
-            _ => Act::Close { outcome: None },
+            "approve" => RequestAction::Approve,
+            "retry" => RequestAction::Retry,
+            _ => RequestAction::Close { outcome: None },
         }
     }
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Sent {
-    what: Option<Work>,
+    what: Option<TaskKind>,
     deed: String,
     ticked: Vec<Uuid>,
     /// For "apply to all": the number of requests that the page showed. Those with the earliest
@@ -141,7 +141,7 @@ pub(super) async fn act(
     };
     let offers = Offer::of(work, visitor.may);
     let Some(offer) = offers.into_iter().find(|offer| offer.deed == sent.deed) else {
-        let verb = if work == Work::Approve {
+        let verb = if work == TaskKind::Approve {
             "approve"
         } else {
             "update"
@@ -159,9 +159,9 @@ pub(super) async fn act(
         return nothing("Enter the number of requests to confirm this bulk action.");
     }
     let ids: Vec<Uuid> = match sent.all {
-        Some(all) => match desk.ledger.to_do(&[work], None, all).await {
+        Some(all) => match desk.ledger.list_tasks(&[work], None, all).await {
             Ok(list) => {
-                let ids = list.what.entries.iter().map(|entry| entry.id);
+                let ids = list.value.entries.iter().map(|entry| entry.id);
                 ids.filter(|id| sent.has_seen(*id)).collect()
             }
             Err(e) => return away(&e),
@@ -176,14 +176,14 @@ pub(super) async fn act(
             None => "Select at least one request.",
         });
     }
-    let mut tally = Several::default();
+    let mut tally = BulkOutcome::default();
     for some in ids.chunks(AT_ONCE) {
         let done = act_on(&desk, &visitor, offer, some).await;
         match done {
             Ok(done) => {
                 tally.changed += done.changed;
-                tally.own += done.own;
-                tally.others += done.others;
+                tally.needs_other_approver += done.needs_other_approver;
+                tally.skipped += done.skipped;
             }
             Err(e) => return said(offer, tally, Some(&e), &back),
         }
@@ -196,28 +196,28 @@ async fn act_on(
     visitor: &Visitor,
     offer: Offer,
     ids: &[Uuid],
-) -> Result<Several, LedgerError> {
+) -> Result<BulkOutcome, LedgerError> {
     let who = deeds::recorded(&visitor.user);
     let (ledger, who, act) = (&desk.writing, &*who, &offer.act());
-    let done = patiently(LEDGER, || ledger.act_on_several(ids, who, act, offer.state)).await?;
-    if done.changed > 0 && matches!(act, Act::Approve | Act::Retry) {
-        desk.waker.wake();
+    let done = retry_while_unavailable(LEDGER, || ledger.apply_bulk_action(ids, who, act, offer.state)).await?;
+    if done.changed > 0 && matches!(act, RequestAction::Approve | RequestAction::Retry) {
+        desk.waker.notify();
     }
     Ok(done)
 }
 
-fn said(offer: Offer, tally: Several, broken: Option<&LedgerError>, back: &str) -> Response {
+fn said(offer: Offer, tally: BulkOutcome, broken: Option<&LedgerError>, back: &str) -> Response {
     let mut notice = Notice::new(format!("{} {}", words::requests(tally.changed), offer.done));
-    if tally.own > 0 {
+    if tally.needs_other_approver > 0 {
         notice = notice.says(format!(
             "{} skipped: you cannot approve requests that you submitted. Another user must approve them.",
-            words::requests(tally.own)
+            words::requests(tally.needs_other_approver)
         ));
     }
-    if tally.others > 0 {
+    if tally.skipped > 0 {
         notice = notice.says(format!(
             "{} skipped: already handled by another user, or no longer in need of this action.",
-            words::requests(tally.others)
+            words::requests(tally.skipped)
         ));
     }
     let mut status = StatusCode::OK;
@@ -240,7 +240,7 @@ mod tests {
         let form = format!("what=approve&r={id}&deed=approve&x=1");
         let sent = Sent::read(form.as_bytes()).unwrap();
         assert!(sent.is_meant());
-        assert_eq!((sent.what, sent.ticked), (Some(Work::Approve), vec![id]));
+        assert_eq!((sent.what, sent.ticked), (Some(TaskKind::Approve), vec![id]));
         assert_eq!(Sent::read(b"what=everything"), None);
         assert_eq!(Sent::read(b"r=1"), None);
     }

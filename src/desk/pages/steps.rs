@@ -1,7 +1,7 @@
 //! Builds the per-target status rows of the request page.
 
-use domicile_ledger::desk::STUBBORN;
-use domicile_ledger::model::{Acceptance, Evidence, Omission, Outcome};
+use domicile_ledger::desk::PERSISTENT_FAILURE_THRESHOLD;
+use domicile_ledger::model::{Acceptance, Evidence, Omission, FinalOutcome};
 use domicile_ledger::{StepState, StepView};
 use jiff::Timestamp;
 
@@ -38,26 +38,26 @@ impl Step {
                 "info",
                 words::standing(step.state, step.settling, step.failures),
             ),
-            Some(Outcome::Absent | Outcome::Exported) if nothing_found => ("neutral", "No match"),
-            Some(Outcome::Absent | Outcome::Bounded { .. }) => ("success", "Deleted"),
-            Some(Outcome::Excepted { .. }) => ("warning", "Retained"),
-            Some(Outcome::Retired) => ("neutral", "Closed manually"),
-            Some(Outcome::Exported) => ("success", "Exported"),
+            Some(FinalOutcome::Absent | FinalOutcome::Exported) if nothing_found => ("neutral", "No match"),
+            Some(FinalOutcome::Absent | FinalOutcome::Bounded { .. }) => ("success", "Deleted"),
+            Some(FinalOutcome::Excepted { .. }) => ("warning", "Retained"),
+            Some(FinalOutcome::Retired) => ("neutral", "Closed manually"),
+            Some(FinalOutcome::Exported) => ("success", "Exported"),
         };
         let (until, exemption) = match &step.outcome {
-            Some(Outcome::Bounded { until }) => (Some(*until), None),
-            Some(Outcome::Excepted { section }) => (None, Some(section.clone())),
+            Some(FinalOutcome::Bounded { until }) => (Some(*until), None),
+            Some(FinalOutcome::Excepted { section }) => (None, Some(section.clone())),
             _ => (None, None),
         };
-        let reason = match (&step.held_up, step.last_failure.as_deref()) {
+        let reason = match (&step.target_failure, step.last_failure.as_deref()) {
             _ if step.outcome.is_some() || step.settling || request_ended => None,
             _ if step.retired => Some("retired"),
             (Some(held_up), _) => Some(&*held_up.reason),
             (None, Some("identifier")) => Some("identifier"),
-            (None, last) => last.filter(|_| step.failures >= STUBBORN),
+            (None, last) => last.filter(|_| step.failures >= PERSISTENT_FAILURE_THRESHOLD),
         };
         let obstacle = reason.map(|reason| words::obstacle(Some(&step.target), reason));
-        let held_up = step.held_up.as_ref().map(|h| h.detail.clone());
+        let held_up = step.target_failure.as_ref().map(|h| h.detail.clone());
         Self {
             status: match obstacle {
                 Some(_) => words::Badge {

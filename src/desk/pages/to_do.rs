@@ -8,8 +8,8 @@ use axum::Extension;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
-use domicile_ledger::desk::{ENOUGH, Entry, TargetTrouble, ToDo, Work};
-use domicile_ledger::instances::Answer;
+use domicile_ledger::desk::{TASK_COUNT_LIMIT, RequestRow, RequestBlocker, TaskList, TaskKind};
+use domicile_ledger::instances::ReadResult;
 use jiff::Timestamp;
 use serde::Deserialize;
 
@@ -22,7 +22,7 @@ use crate::words;
 
 #[derive(Debug, Default, Deserialize)]
 struct Wanted {
-    what: Option<Work>,
+    what: Option<TaskKind>,
     after: Option<String>,
 }
 
@@ -38,11 +38,11 @@ struct Line {
 }
 
 impl Line {
-    fn of(entry: &Entry, now: Timestamp) -> Self {
+    fn of(entry: &RequestRow, now: Timestamp) -> Self {
         let claim = claim(entry);
-        let due_at = entry.work_due.unwrap_or(entry.deadline);
-        let (row_prefix, due) = match entry.work {
-            Some(Work::Acknowledge) => ("a", claim.acknowledgment_due(due_at, now)),
+        let due_at = entry.task_due.unwrap_or(entry.deadline);
+        let (row_prefix, due) = match entry.task {
+            Some(TaskKind::Acknowledge) => ("a", claim.acknowledgment_due(due_at, now)),
             _ => ("r", claim.due(due_at, now)),
         };
         Self {
@@ -51,13 +51,13 @@ impl Line {
             short: short(entry.id),
             due,
             kind: words::kind(entry.kind),
-            work: entry.work.map_or("", words::work),
+            work: entry.task.map_or("", words::work),
             brief: words::brief(entry),
         }
     }
 }
 
-pub(super) fn claim(entry: &Entry) -> Claim<'_> {
+pub(super) fn claim(entry: &RequestRow) -> Claim<'_> {
     Claim {
         kind: entry.kind,
         regimes: &entry.regimes,
@@ -76,9 +76,9 @@ struct Obstacle {
 }
 
 impl Obstacle {
-    fn of(trouble: &TargetTrouble, desk: &Desk, now: Timestamp) -> Self {
+    fn of(trouble: &RequestBlocker, desk: &Desk, now: Timestamp) -> Self {
         // The blocked requests may fall under different laws, so the deadline is shown in UTC.
-        let due = trouble.nearest.map(|nearest| {
+        let due = trouble.nearest_deadline.map(|nearest| {
             let nobodys = Claim {
                 kind: domicile_ledger::model::Kind::Deletion,
                 regimes: &[],
@@ -121,7 +121,7 @@ struct Together {
 }
 
 impl Together {
-    fn of(list: &ToDo, what: Option<Work>, visitor: &Visitor, until: Timestamp) -> Option<Self> {
+    fn of(list: &TaskList, what: Option<TaskKind>, visitor: &Visitor, until: Timestamp) -> Option<Self> {
         let work = what.filter(|_| !list.entries.is_empty())?;
         let offers = Offer::of(work, visitor.may);
         let all = list.counts.get(&work).copied().unwrap_or(0);
@@ -163,9 +163,9 @@ pub(super) async fn page(
         after => after.flatten(),
     };
     let now = Timestamp::now();
-    let sorts = wanted.what.map_or(Work::ALL.to_vec(), |what| vec![what]);
-    let read = desk.ledger.to_do(&sorts, after, PAGE + 1).await;
-    let (Answer { what: list, .. }, truth) = match read {
+    let sorts = wanted.what.map_or(TaskKind::ALL.to_vec(), |what| vec![what]);
+    let read = desk.ledger.list_tasks(&sorts, after, PAGE + 1).await;
+    let (ReadResult { value: list, .. }, truth) = match read {
         Ok(read) => {
             let truth = Truth::of(&read, now);
             (read, truth)
@@ -192,7 +192,7 @@ pub(super) async fn page(
     let what = wanted.what;
     let body = List {
         obstacles: list
-            .troubles
+            .blockers
             .iter()
             .map(|t| Obstacle::of(t, &desk, now))
             .collect(),
@@ -215,17 +215,17 @@ pub(super) async fn page(
 }
 
 /// Filters the cached list by kind of task.
-fn of_these(mut last: Answer<ToDo>, sorts: &[Work]) -> Answer<ToDo> {
-    let entries = &mut last.what.entries;
-    entries.retain(|entry| entry.work.is_some_and(|work| sorts.contains(&work)));
+fn of_these(mut last: ReadResult<TaskList>, sorts: &[TaskKind]) -> ReadResult<TaskList> {
+    let entries = &mut last.value.entries;
+    entries.retain(|entry| entry.task.is_some_and(|work| sorts.contains(&work)));
     last
 }
 
-fn sorts_of(list: &ToDo, chosen: Option<Work>) -> Vec<Sort> {
+fn sorts_of(list: &TaskList, chosen: Option<TaskKind>) -> Vec<Sort> {
     let count = |work| list.counts.get(&work).copied().unwrap_or(0);
-    let numbers = Work::ALL.map(count);
-    let all = if numbers.iter().any(|n| *n >= ENOUGH) {
-        words::count(ENOUGH)
+    let numbers = TaskKind::ALL.map(count);
+    let all = if numbers.iter().any(|n| *n >= TASK_COUNT_LIMIT) {
+        words::count(TASK_COUNT_LIMIT)
     } else {
         numbers.iter().sum::<u32>().to_string()
     };
@@ -235,7 +235,7 @@ fn sorts_of(list: &ToDo, chosen: Option<Work>) -> Vec<Sort> {
         count: all,
         chosen: chosen.is_none(),
     };
-    let sorts = Work::ALL.into_iter().map(|work| Sort {
+    let sorts = TaskKind::ALL.into_iter().map(|work| Sort {
         address: address(Some(work), None),
         label: words::work(work),
         count: words::count(count(work)),
@@ -244,7 +244,7 @@ fn sorts_of(list: &ToDo, chosen: Option<Work>) -> Vec<Sort> {
     std::iter::once(everything).chain(sorts).collect()
 }
 
-fn address(what: Option<Work>, after: Option<String>) -> String {
+fn address(what: Option<TaskKind>, after: Option<String>) -> String {
     let what = what.and_then(|what| serde_json::to_value(what).ok());
     let what = what
         .as_ref()

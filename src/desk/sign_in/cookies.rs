@@ -52,7 +52,7 @@ impl Cookies {
             (name == cookie.name).then_some(value)
         });
         let sealed = URL_SAFE_NO_PAD.decode(found.next()?).ok()?;
-        let text = self.keyring.open_text(&self.purpose(cookie), &sealed);
+        let text = self.keyring.decrypt_token(&self.purpose(cookie), &sealed);
         let content: Content<T> = serde_json::from_slice(&text.ok()?).ok()?;
         (Timestamp::now().as_second() < content.until).then_some(content.says)
     }
@@ -66,7 +66,7 @@ impl Cookies {
         let Cookie { name, seconds } = cookie;
         let until = Timestamp::now().as_second().saturating_add(seconds);
         let text = serde_json::to_vec(&Content { until, says })?;
-        let sealed = self.keyring.seal_text(&self.purpose(cookie), &text)?;
+        let sealed = self.keyring.encrypt_token(&self.purpose(cookie), &text)?;
         let value = URL_SAFE_NO_PAD.encode(sealed);
         let header = format!("{name}={value}; Max-Age={seconds}; {ATTRIBUTES}");
         Ok(header.try_into()?)

@@ -127,7 +127,7 @@ impl SignIn {
         let origin = config.desk.origin().map(str::to_owned);
         let oidc = match (config.desk.sign_in, origin) {
             (Some(settings), Some(origin)) => {
-                let keyring = Keyring::read(&config.cookie_keys).with_context(|| {
+                let keyring = Keyring::load(&config.cookie_keys).with_context(|| {
                     let dir = config.cookie_keys.display();
                     format!("failed to load the session cookie keys from {dir}")
                 })?;

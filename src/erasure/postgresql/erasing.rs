@@ -25,7 +25,7 @@ use super::{Person, PostgreSql, limit_within, statements, within};
 use crate::connector::{Answer, Subject};
 use crate::halving::Halving;
 use crate::joins::SHARED_ROWS_KEPT;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::{Evidence, Identifiers};
 
 /// The SQLSTATE for a row that a trigger modified before the statement reached it.
@@ -127,7 +127,7 @@ impl PostgreSql {
         let (counts, noted) = within(self.patience(), answer, &doing).await?;
         let counts = counts.map_err(|e| {
             let code = e.as_db_error().map_or("", |db| db.code().code()).to_owned();
-            let of_one = |words: String| Fault::of_one(Failure::new(Reason::Refused, words));
+            let of_one = |words: String| Fault::of_one(TargetError::new(FailureReason::Refused, words));
             if code == CHANGED_BEFORE {
                 // Reverse the table order, with which `erase_with_retry` tries again.
                 self.backwards.fetch_xor(true, Ordering::Relaxed);
@@ -189,15 +189,15 @@ impl PostgreSql {
         let at = |e| Fault::of(&e, doing).perhaps_done();
         let facts = facts.map_err(at)?;
         if !facts.try_get::<_, bool>(0).map_err(at)? {
-            return Err(Fault::whole(Failure::new(
-                Reason::Protocol,
+            return Err(Fault::whole(TargetError::new(
+                FailureReason::Protocol,
                 "failed to confirm the erasure: COMMIT succeeded, but PostgreSQL does not report the transaction as committed",
             ))
             .perhaps_done());
         }
         if session.take_unreplicated() {
-            return Err(Fault::whole(Failure::new(
-                Reason::Timeout,
+            return Err(Fault::whole(TargetError::new(
+                FailureReason::Timeout,
                 "failed to confirm the erasure: the commit's wait for synchronous replication was canceled",
             ))
             .perhaps_done());
@@ -212,7 +212,7 @@ impl PostgreSql {
     pub(super) async fn erase_all(
         &self,
         subjects: &[Subject<'_>],
-    ) -> Result<Answer<Evidence>, Failure> {
+    ) -> Result<Answer<Evidence>, TargetError> {
         let (people, answers) = self.people(subjects);
         let mut halving = Halving::new(&people, answers, BATCH, &self.limits);
         while let Some((batch, lock)) = halving.next_batch() {
@@ -240,7 +240,7 @@ impl PostgreSql {
                 continue;
             }
             // A concurrent transaction may have just updated one of the rows.
-            let missed = |fault: &Fault| fault.failure.reason == Reason::StillThere;
+            let missed = |fault: &Fault| fault.failure.reason == FailureReason::StillThere;
             if !again && done.as_ref().is_err_and(missed) {
                 again = true;
                 continue;
@@ -258,7 +258,7 @@ fn missed(table: &str) -> Fault {
          found them again. If a trigger on {table} skips the deletion (RETURN NULL), change it to allow the deletion, or use \
          clearColumns for this table"
     );
-    Fault::of_one(Failure::new(Reason::StillThere, words))
+    Fault::of_one(TargetError::new(FailureReason::StillThere, words))
 }
 
 /// The WAL position, server and time of a commit.

@@ -25,15 +25,15 @@ use crate::connector::Subject;
 use crate::export::ExportWriter;
 use crate::plain;
 use domicile_api::rights_targets::TableErasure;
-use domicile_ledger::failure::{Failure, Reason};
-use domicile_ledger::model::{Evidence, Finding, Weight};
+use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::model::{Evidence, Finding, Severity};
 
 impl PostgreSql {
     pub(super) async fn export_all(
         &self,
         subject: Subject<'_>,
         to: &mut dyn ExportWriter,
-    ) -> Result<Evidence, Failure> {
+    ) -> Result<Evidence, TargetError> {
         let doing = format!("export the data subject's rows from {}", self.tables());
         let all = Box::pin(self.export_tables(subject, to));
         let done = within(self.limits.whole, all, &doing).await;
@@ -61,7 +61,7 @@ impl PostgreSql {
         if begun.mark != "false" {
             let words =
                 "failed to export: the server is a standby, which may lag behind the primary";
-            return Err(Fault::whole(Failure::new(Reason::Protocol, words)));
+            return Err(Fault::whole(TargetError::new(FailureReason::Protocol, words)));
         }
         let listed = begun.expansion.as_ref().map_or(&self.rules, |e| &e.rules);
         let cascades = self
@@ -140,9 +140,9 @@ impl PostgreSql {
             };
             match self.columns(connection, rule, &part).await {
                 Ok(_) => {}
-                Err(fault) if fault.failure.reason == Reason::Refused => {
+                Err(fault) if fault.failure.reason == FailureReason::Refused => {
                     let words = format!("access requests will fail: {}", fault.failure.detail);
-                    findings.push(Finding::new(Weight::Advice, words));
+                    findings.push(Finding::new(Severity::Advice, words));
                 }
                 Err(fault) => return Err(fault),
             }
@@ -234,7 +234,7 @@ impl Table<'_> {
         column: i32,
         bytes: &[u8],
         to: &mut dyn ExportWriter,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), TargetError> {
         let place = usize::try_from(column).ok().and_then(|n| n.checked_sub(1));
         let columns = self.columns;
         if let Some(column) = place.and_then(|place| columns.get(place)) {
@@ -252,7 +252,7 @@ impl Table<'_> {
                 "failed to export {}: PostgreSQL returned a row that is not a JSON object",
                 self.name
             );
-            return Err(Failure::new(Reason::Protocol, words));
+            return Err(TargetError::new(FailureReason::Protocol, words));
         };
         for (column, file) in std::mem::take(&mut self.files) {
             row.insert(column.to_owned(), plain::in_file(&file));

@@ -9,7 +9,7 @@ use tokio_postgres::error::DbError;
 
 use super::finding_kinds as kinds;
 pub use crate::halving::Fault;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_shared::postgres::Trouble;
 
 const MISSING: &str = "a table, column or other database object does not exist";
@@ -31,7 +31,7 @@ const UNNAMED: [(&str, &str); 5] = [
 
 /// Returns the kind of coverage finding that can name the cause of `failure`.
 #[must_use]
-pub fn kind_of(failure: &Failure) -> Option<&'static str> {
+pub fn kind_of(failure: &TargetError) -> Option<&'static str> {
     let mut all = UNNAMED.iter();
     all.find(|(words, _)| failure.detail.contains(words))
         .map(|(_, kind)| *kind)
@@ -43,8 +43,8 @@ impl Fault {
     #[must_use]
     pub fn late(doing: &str, timeout: Duration) -> Self {
         Self {
-            failure: Failure::new(
-                Reason::Timeout,
+            failure: TargetError::new(
+                FailureReason::Timeout,
                 format!("failed to {doing}: timed out after {timeout:?} waiting for PostgreSQL"),
             ),
             whole: true,
@@ -57,11 +57,11 @@ impl Fault {
     pub fn of(error: &tokio_postgres::Error, doing: &str) -> Self {
         let Some(db) = error.as_db_error() else {
             return Self {
-                failure: Failure::new(
+                failure: TargetError::new(
                     if error.is_closed() || source_is_io(error) {
-                        Reason::Unreachable
+                        FailureReason::Unreachable
                     } else {
-                        Reason::Protocol
+                        FailureReason::Protocol
                     },
                     format!("failed to {doing}: the connection to PostgreSQL failed"),
                 ),
@@ -72,7 +72,7 @@ impl Fault {
         let (reason, whole, words) = meaning(db);
         let code = db.code().code();
         Self {
-            failure: Failure::new(
+            failure: TargetError::new(
                 reason,
                 format!("failed to {doing} (SQLSTATE {code}): {words}"),
             ),
@@ -91,7 +91,7 @@ fn source_is_io(error: &tokio_postgres::Error) -> bool {
 }
 
 /// Returns the failure reason, whether the error affects the whole batch, and the message.
-fn meaning(db: &DbError) -> (Reason, bool, String) {
+fn meaning(db: &DbError) -> (FailureReason, bool, String) {
     let table = || match (db.schema(), db.table()) {
         (Some(schema), Some(table)) => format!("{schema}.{table}"),
         (None, Some(table)) => table.to_owned(),
@@ -100,17 +100,17 @@ fn meaning(db: &DbError) -> (Reason, bool, String) {
     let constraint = || db.constraint().unwrap_or("(unnamed)").to_owned();
     match db.code().code() {
         "42P01" | "3F000" | "42703" | "42883" | "42704" => (
-            Reason::Missing,
+            FailureReason::Missing,
             true,
             MISSING.into(),
         ),
         "42501" => (
-            Reason::Refused,
+            FailureReason::Refused,
             true,
             PRIVILEGE.into(),
         ),
         "23503" | "23001" => (
-            Reason::Refused,
+            FailureReason::Refused,
             false,
             format!(
                 "rows of {} still refer to the data subject's rows by foreign key {}. Add a rule for that table, with `follow` if none \
@@ -121,7 +121,7 @@ fn meaning(db: &DbError) -> (Reason, bool, String) {
             ),
         ),
         "23502" => (
-            Reason::Refused,
+            FailureReason::Refused,
             false,
             match db.column() {
                 Some(column) => format!(
@@ -132,7 +132,7 @@ fn meaning(db: &DbError) -> (Reason, bool, String) {
             },
         ),
         "23505" => (
-            Reason::Refused,
+            FailureReason::Refused,
             false,
             format!(
                 "a duplicate value in {} violates unique index {}. Include {{random}} in the clearWith value",
@@ -141,7 +141,7 @@ fn meaning(db: &DbError) -> (Reason, bool, String) {
             ),
         ),
         "55000" => (
-            Reason::Refused,
+            FailureReason::Refused,
             false,
             format!(
                 "there are two likely causes. {IDENTITY}: add a primary key, or run ALTER TABLE … REPLICA IDENTITY FULL. It also cannot \
@@ -149,76 +149,76 @@ fn meaning(db: &DbError) -> (Reason, bool, String) {
             ),
         ),
         "42P10" => (
-            Reason::Refused,
+            FailureReason::Refused,
             false,
             "the row filter or column list of a publication does not match the table's replica identity. Correct the publication"
                 .into(),
         ),
         "55P03" => (
-            Reason::Locked,
+            FailureReason::Locked,
             false,
             "another session holds a lock on the rows or the table".into(),
         ),
         "40P01" | "40001" => (
-            Reason::Locked,
+            FailureReason::Locked,
             false,
             "a concurrent transaction caused a deadlock or a serialization failure".into(),
         ),
         "57014" => (
-            Reason::Timeout,
+            FailureReason::Timeout,
             false,
             "the statement timed out or was canceled. Check that the columns used by the rules are indexed"
                 .into(),
         ),
         "25006" => (
-            Reason::Unreachable,
+            FailureReason::Unreachable,
             true,
             "the server is read-only".into(),
         ),
         "53100" => (
-            Reason::Unreachable,
+            FailureReason::Unreachable,
             true,
             "the server's disk is full".into(),
         ),
         "53200" => (
-            Reason::Unreachable,
+            FailureReason::Unreachable,
             true,
             "the server ran out of memory or locks (rules for many tenants may need a higher max_locks_per_transaction)".into(),
         ),
         "25P02" => (
-            Reason::Protocol,
+            FailureReason::Protocol,
             true,
             "the transaction was already aborted by an earlier error".into(),
         ),
         "0A000" => (
-            Reason::Refused,
+            FailureReason::Refused,
             true,
             format!("{RULE}. Replace the rewrite rule with a trigger"),
         ),
-        "P0001" => (Reason::Refused, false, "a trigger raised an exception".into()),
+        "P0001" => (FailureReason::Refused, false, "a trigger raised an exception".into()),
         code => match code.get(..2) {
             Some("23") => (
-                Reason::Refused,
+                FailureReason::Refused,
                 false,
                 format!("the change violates constraint {} of {}", constraint(), table()),
             ),
             Some("53" | "57" | "58" | "08") => (
-                Reason::Unreachable,
+                FailureReason::Unreachable,
                 true,
                 "the server is out of resources, is shutting down, or had an I/O or connection error".into(),
             ),
-            _ => (Reason::Refused, false, "PostgreSQL rejected the statement".into()),
+            _ => (FailureReason::Refused, false, "PostgreSQL rejected the statement".into()),
         },
     }
 }
 
 /// Converts a failure to connect.
 #[must_use]
-pub fn of_trouble(trouble: &Trouble) -> Failure {
+pub fn of_trouble(trouble: &Trouble) -> TargetError {
     let reason = match trouble {
-        Trouble::Setup(_) | Trouble::Credentials(_) => Reason::Credentials,
-        Trouble::NoDatabase(_) => Reason::Missing,
-        Trouble::Unreachable(_) => Reason::Unreachable,
+        Trouble::Setup(_) | Trouble::Credentials(_) => FailureReason::Credentials,
+        Trouble::NoDatabase(_) => FailureReason::Missing,
+        Trouble::Unreachable(_) => FailureReason::Unreachable,
     };
-    Failure::new(reason, trouble.to_string())
+    TargetError::new(reason, trouble.to_string())
 }

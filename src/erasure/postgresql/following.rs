@@ -8,7 +8,7 @@ use super::values::Kind;
 use crate::joins::{self, Join, RuleJoins};
 use crate::rule_graph::{Listed, RuleGraph};
 use domicile_api::rights_targets::TableErasure;
-use domicile_ledger::failure::Failure;
+use domicile_ledger::failure::TargetError;
 
 /// A join to the data subject's rows in another table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,7 +58,7 @@ pub fn add_joins(
     specs: &[TableErasure],
     rules: &mut [Rule],
     seen: &Catalogue,
-) -> Result<(), Failure> {
+) -> Result<(), TargetError> {
     let graph = graph(specs, rules.iter().map(|rule| rule.oid), &seen.keys);
     let resolved = joins::resolve(&graph)?;
     let oids: Vec<u32> = rules.iter().map(|rule| rule.oid).collect();

@@ -9,7 +9,7 @@ use super::fault::Fault;
 use super::queries::table;
 use super::rules::Rule;
 use super::statements::quote;
-use domicile_ledger::model::{Finding, Weight};
+use domicile_ledger::model::{Finding, Severity};
 
 /// Tables with fewer rows are cheap to scan and are not checked.
 const MANY_ROWS: f32 = 10_000.0;
@@ -45,7 +45,7 @@ impl PostgreSql {
             let leads = |line: &str| line.trim_start().starts_with("Index Cond:");
             if !plan.iter().any(|row| row.try_get(0).is_ok_and(leads)) {
                 findings.push(Finding::new(
-                    Weight::Advice,
+                    Severity::Advice,
                     format!(
                         "each erasure scans all of {}, because no index supports the rule's conditions{}. To create the index, run: {}",
                         rule.name,

@@ -57,7 +57,7 @@ use crate::export::{ExportWriter, TableColumns};
 use crate::halving::{Answers, Person, finished, sort_out};
 use crate::tenants::{Expansion, TenantSchemas};
 use domicile_api::rights_targets::{IdentifierRequirements, TableErasure};
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::{System, Target};
 use domicile_shared::postgres::{Address, Database};
@@ -186,7 +186,7 @@ impl PostgreSql {
         }
     }
 
-    async fn connect(&self, name: &str) -> Result<Connection, Failure> {
+    async fn connect(&self, name: &str) -> Result<Connection, TargetError> {
         // Read the credentials on every connect, because certificates and passwords are rotated at
         // run time.
         let address = match &self.source {
@@ -251,7 +251,7 @@ impl PostgreSql {
             return false;
         };
         if fault.broken {
-            return kept && fault.failure.reason != Reason::Timeout && !fault.failure.perhaps_done;
+            return kept && fault.failure.reason != FailureReason::Timeout && !fault.failure.maybe_applied;
         }
         let undo = self.asked(
             connection.session.client.batch_execute("ROLLBACK"),
@@ -404,7 +404,7 @@ impl Connector for PostgreSql {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Answer<Evidence>, Failure>> {
+    ) -> BoxFuture<'a, Result<Answer<Evidence>, TargetError>> {
         async move { self.explain(self.erase_all(subjects).await).await }.boxed()
     }
 
@@ -412,7 +412,7 @@ impl Connector for PostgreSql {
         &'a self,
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
-    ) -> BoxFuture<'a, Result<Answer<Presence>, Failure>> {
+    ) -> BoxFuture<'a, Result<Answer<Presence>, TargetError>> {
         async move {
             self.tell_exceptions(self.probe_all(subjects, erased).await)
                 .await
@@ -424,7 +424,7 @@ impl Connector for PostgreSql {
         &'a self,
         subject: Subject<'a>,
         to: &'a mut dyn ExportWriter,
-    ) -> BoxFuture<'a, Result<Evidence, Failure>> {
+    ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
         let export = self.export_all(subject, to);
         async move { Ok(self.without_empty_tenants(export.await?)) }.boxed()
     }
@@ -432,11 +432,11 @@ impl Connector for PostgreSql {
     fn table_columns<'a>(
         &'a self,
         tables: &'a [String],
-    ) -> BoxFuture<'a, Result<Vec<TableColumns>, Failure>> {
+    ) -> BoxFuture<'a, Result<Vec<TableColumns>, TargetError>> {
         self.read_table_columns(tables).boxed()
     }
 
-    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, Failure>> {
+    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
         self.survey().boxed()
     }
 

@@ -17,8 +17,8 @@ use super::connection::{Connection, Parameter};
 use super::fault::Fault;
 use super::{Person, PostgreSql, statements};
 use crate::connector::Presence;
-use domicile_ledger::erased::Erased;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::erased::ErasureJournalEntry;
+use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::{Evidence, Identifiers};
 
 /// The evidence key for the ID of the journal entry.
@@ -98,14 +98,14 @@ impl PostgreSql {
             }
             needed
         });
-        let erased = Erased {
-            people: people.collect(),
+        let erased = ErasureJournalEntry {
+            subjects: people.collect(),
             rules: self.rules.clone(),
         };
-        let sealed = erased.seal(key).map_err(|why| {
+        let sealed = erased.encrypt(key).map_err(|why| {
             let words =
                 format!("failed to encrypt the erasure journal entry with the key in domicile.sealed_for: {why}");
-            Fault::whole(Failure::new(Reason::Refused, words))
+            Fault::whole(TargetError::new(FailureReason::Refused, words))
         })?;
         let id = Uuid::now_v7();
         Ok(Some(Note { id, sealed }))

@@ -19,7 +19,7 @@ use super::fault::Fault;
 use super::queries::{self, Layout};
 use super::{Person, PostgreSql, Source, finished, limit_within, noting, statements, within};
 use crate::connector::{Answer, Presence, Residue, Subject};
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::Evidence;
 
 /// The days for which a store's files may still contain erased rows. Its instances vacuum the
@@ -115,8 +115,8 @@ impl PostgreSql {
         let written: Option<String> = facts.try_get(1).map_err(at)?;
         let backups: Option<&str> = facts.try_get(5).map_err(at)?;
         let (Some(written), false) = (written, standby) else {
-            return Err(Fault::whole(Failure::new(
-                Reason::Protocol,
+            return Err(Fault::whole(TargetError::new(
+                FailureReason::Protocol,
                 "failed to verify the erasure: the server is a standby, and only the primary can confirm an erasure",
             )));
         };
@@ -188,7 +188,7 @@ impl PostgreSql {
         &self,
         subjects: &[Subject<'_>],
         erased: &[Evidence],
-    ) -> Result<Answer<Presence>, Failure> {
+    ) -> Result<Answer<Presence>, TargetError> {
         let (people, mut answers) = self.people(subjects);
         for batch in people.chunks(BATCH) {
             let mut slot = self.prober.lock().await;
@@ -282,19 +282,19 @@ impl PostgreSql {
 impl Reading {
     /// Checks that the probe read from the database system that ran the erasure, at or after the
     /// erasure's commit.
-    fn proves(&self, erased: Option<&Evidence>) -> Result<(), Failure> {
+    fn proves(&self, erased: Option<&Evidence>) -> Result<(), TargetError> {
         let system = erased.and_then(|e| text(e, SYSTEM));
         if system.is_some_and(|s| s != self.system) {
-            return Err(Failure::new(
-                Reason::Protocol,
+            return Err(TargetError::new(
+                FailureReason::Protocol,
                 "failed to verify the erasure: the server's system identifier differs from that of the server that ran the erasure. The \
                  erasure must be repeated",
             ));
         }
         let erased = erased.and_then(|e| text(e, POSITION)).and_then(position);
         if erased.is_some_and(|p| p > self.position) {
-            return Err(Failure::new(
-                Reason::Protocol,
+            return Err(TargetError::new(
+                FailureReason::Protocol,
                 "failed to verify the erasure: the server's WAL position is behind the commit of the erasure. The erasure must be repeated",
             ));
         }
@@ -351,7 +351,7 @@ mod tests {
         assert_eq!(reading.proves(Some(&erased("1", "0/10"))), Ok(()));
         for other in [erased("2", "0/10"), erased("1", "0/11")] {
             let failure = reading.proves(Some(&other)).unwrap_err();
-            assert_eq!(failure.reason, Reason::Protocol);
+            assert_eq!(failure.reason, FailureReason::Protocol);
         }
     }
 }

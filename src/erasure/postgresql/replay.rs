@@ -11,7 +11,7 @@ use super::fault::Fault;
 use super::{PostgreSql, following};
 use crate::joins;
 use domicile_api::rights_targets::TableErasure;
-use domicile_ledger::failure::Failure;
+use domicile_ledger::failure::TargetError;
 
 /// A target's rules, divided by whether they are safe to run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,7 +28,7 @@ impl PostgreSql {
     ///
     /// Fails if the catalog cannot be read. Rules that are invalid for another reason are returned,
     /// and fail when they run.
-    pub async fn replayable_rules(&self) -> Result<ReplayableRules, Failure> {
+    pub async fn replayable_rules(&self) -> Result<ReplayableRules, TargetError> {
         let connection = self.connect("domicile-restore").await?;
         let doing = "read the definitions of the restored tables";
         let (schemas, tables) = split_tables(&self.rules);

@@ -14,7 +14,7 @@ use super::statements::quote;
 use super::values::Kind;
 use crate::enums::check_enum_label;
 use domicile_api::rights_targets::TableErasure;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// The length in bytes to which PostgreSQL truncates names.
 const LONGEST_NAME: usize = 63;
@@ -85,7 +85,7 @@ impl Only {
 
 /// Resolves a target's rules, in workflow order. Fails if a table or column is missing, cannot be
 /// erased from, or is not fully visible to the worker's role.
-pub fn understand(rules: &[TableErasure], seen: &Catalogue) -> Result<Vec<Rule>, Failure> {
+pub fn understand(rules: &[TableErasure], seen: &Catalogue) -> Result<Vec<Rule>, TargetError> {
     let mut understood = Vec::with_capacity(rules.len());
     for (place, rule) in rules.iter().enumerate() {
         let table = seen
@@ -101,7 +101,7 @@ pub fn understand(rules: &[TableErasure], seen: &Catalogue) -> Result<Vec<Rule>,
 
 /// Rejects rules that write different values to the same column. Each rule would mistake the
 /// other's value for personal data.
-fn refuse_quarrels(rules: &[Rule]) -> Result<(), Failure> {
+fn refuse_quarrels(rules: &[Rule]) -> Result<(), TargetError> {
     for (at, rule) in rules.iter().enumerate() {
         let others = rules.iter().skip(at + 1).filter(|r| r.oid == rule.oid);
         let theirs: Vec<&Clear> = others.flat_map(|r| &r.clears).collect();
@@ -121,15 +121,15 @@ fn refuse_quarrels(rules: &[Rule]) -> Result<(), Failure> {
 }
 
 /// Returns an error that an administrator must resolve.
-pub fn refused(words: String) -> Failure {
-    Failure::new(Reason::Refused, words)
+pub fn refused(words: String) -> TargetError {
+    TargetError::new(FailureReason::Refused, words)
 }
 
 /// Returns the error for a table that does not exist.
-pub fn missing(table: &str) -> Failure {
+pub fn missing(table: &str) -> TargetError {
     let (schema, name) = split(table);
-    Failure::new(
-        Reason::Missing,
+    TargetError::new(
+        FailureReason::Missing,
         format!(
             "there is no table {name} in schema {schema}: create the table, or correct or remove its rule in the workflow (names are \
              matched exactly and are case-sensitive)"
@@ -139,7 +139,7 @@ pub fn missing(table: &str) -> Failure {
 
 /// Checks that the rule can find and erase rows of the table, and that a probe can verify the
 /// erasure.
-fn check_table(rule: &TableErasure, table: &Table) -> Result<(), Failure> {
+fn check_table(rule: &TableErasure, table: &Table) -> Result<(), TargetError> {
     let name = &rule.table;
     let (schema, short) = split(name);
     if schema.len() > LONGEST_NAME || short.len() > LONGEST_NAME {
@@ -194,10 +194,10 @@ fn check_table(rule: &TableErasure, table: &Table) -> Result<(), Failure> {
 
 /// Returns a column's definition. Fails if the column does not exist or the worker's role cannot
 /// read it.
-pub fn readable<'t>(name: &str, table: &'t Table, column: &str) -> Result<&'t ColumnType, Failure> {
+pub fn readable<'t>(name: &str, table: &'t Table, column: &str) -> Result<&'t ColumnType, TargetError> {
     let facts = table.columns.get(column).ok_or_else(|| {
-        Failure::new(
-            Reason::Missing,
+        TargetError::new(
+            FailureReason::Missing,
             format!(
                 "table {name} has no column {column}: correct the rule in the workflow (names are matched exactly and are case-sensitive)"
             ),
@@ -213,7 +213,7 @@ pub fn readable<'t>(name: &str, table: &'t Table, column: &str) -> Result<&'t Co
 
 /// Rejects a text column whose collation version has changed, because an index that was built in
 /// the old sort order can miss rows.
-fn refuse_resorted(name: &str, column: &str, facts: &ColumnType) -> Result<(), Failure> {
+fn refuse_resorted(name: &str, column: &str, facts: &ColumnType) -> Result<(), TargetError> {
     let is_text = Kind::of(&facts.type_schema, &facts.type_name).is_some_and(|kind| kind.is_text());
     if !is_text || !facts.resorted {
         return Ok(());
@@ -229,7 +229,7 @@ fn refuse_resorted(name: &str, column: &str, facts: &ColumnType) -> Result<(), F
     )))
 }
 
-fn understand_one(rule: &TableErasure, table: &Table) -> Result<Rule, Failure> {
+fn understand_one(rule: &TableErasure, table: &Table) -> Result<Rule, TargetError> {
     check_table(rule, table)?;
     let name = &rule.table;
     let (schema, short) = split(name);
@@ -268,7 +268,7 @@ fn understand_one(rule: &TableErasure, table: &Table) -> Result<Rule, Failure> {
             ))
         })
     });
-    let clears: Result<Vec<Clear>, Failure> = rule
+    let clears: Result<Vec<Clear>, TargetError> = rule
         .clear_columns
         .iter()
         .map(|column| clear(rule, table, column))
@@ -280,7 +280,7 @@ fn understand_one(rule: &TableErasure, table: &Table) -> Result<Rule, Failure> {
         oid: table.oid,
         is_view: table.kind == "m",
         columns,
-        only: only.collect::<Result<_, Failure>>()?,
+        only: only.collect::<Result<_, TargetError>>()?,
         clears: clears?,
         ..Rule::default()
     })
@@ -306,7 +306,7 @@ fn only(facts: &ColumnType, column: &str, value: &str) -> Option<Only> {
     })
 }
 
-fn clear(rule: &TableErasure, table: &Table, column: &str) -> Result<Clear, Failure> {
+fn clear(rule: &TableErasure, table: &Table, column: &str) -> Result<Clear, TargetError> {
     let name = &rule.table;
     let facts = readable(name, table, column)?;
     if !facts.may_update {

@@ -39,8 +39,8 @@ use crate::coverage;
 use crate::kinds::plain;
 use domicile_api::names::DECLARED_MARK;
 use domicile_api::privacy_data_store::REWRITTEN_UP_TO;
-use domicile_ledger::failure::{Failure, Reason};
-use domicile_ledger::model::{Finding, Weight};
+use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::model::{Finding, Severity};
 
 const DOING: &str = "run the coverage scan";
 /// How many levels of function calls are followed from a trigger.
@@ -67,9 +67,9 @@ impl PostgreSql {
             }
             Err(fault)
                 if !fault.broken
-                    && matches!(fault.failure.reason, Reason::Missing | Reason::Refused) =>
+                    && matches!(fault.failure.reason, FailureReason::Missing | FailureReason::Refused) =>
             {
-                all.push(Finding::new(Weight::Fails, fault.failure.detail));
+                all.push(Finding::new(Severity::Blocking, fault.failure.detail));
             }
             Err(fault) => return Err(fault),
         }
@@ -78,14 +78,14 @@ impl PostgreSql {
             let detail = missing(&rule.table).detail;
             let there = seen.listed.iter().any(|l| l.rule == place);
             if !there && all.iter().all(|f| f.detail != detail) {
-                all.push(Finding::new(Weight::Fails, detail));
+                all.push(Finding::new(Severity::Blocking, detail));
             }
         }
         let large = seen.listed.iter().filter(|t| t.bytes > REWRITTEN_UP_TO);
         let large = large.map(|t| t.name.clone()).collect();
         let found = findings::findings(&seen, &self.rules);
         all.extend(found.findings);
-        all.sort_by_key(|finding| finding.weight);
+        all.sort_by_key(|finding| finding.severity);
         self.surveyed.keep(Surveyed {
             at: Instant::now(),
             fails: found.fails,
@@ -108,7 +108,7 @@ impl PostgreSql {
             let text: &str = row.try_get(0).map_err(|e| Fault::of(&e, DOING))?;
             serde_json::from_str(text).map_err(|_| {
                 let words = "failed to run the coverage scan: a PostgreSQL catalog query returned an unexpected result format";
-                Fault::whole(Failure::new(Reason::Protocol, words))
+                Fault::whole(TargetError::new(FailureReason::Protocol, words))
             })
         };
         rows.await?.iter().map(read).collect()
@@ -338,7 +338,7 @@ impl PostgreSql {
                 namesakes,
                 hasty: false,
             }),
-            Err(fault) if fault.failure.reason == Reason::Timeout && !fault.broken => {
+            Err(fault) if fault.failure.reason == FailureReason::Timeout && !fault.broken => {
                 let back = client.batch_execute("ROLLBACK TO search");
                 self.asked(back, DOING).await?;
                 Ok(Alike {

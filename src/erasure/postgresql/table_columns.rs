@@ -7,7 +7,7 @@ use super::catalogue::split_tables;
 use super::connection::Parameter;
 use super::fault::Fault;
 use crate::export::TableColumns;
-use domicile_ledger::failure::Failure;
+use domicile_ledger::failure::TargetError;
 
 /// Selects the columns of the exported tables. Parameters: the schemas and tables of the rules,
 /// whether each rule deletes rows, and additional table names.
@@ -46,7 +46,7 @@ impl PostgreSql {
     pub(super) async fn read_table_columns(
         &self,
         more_tables: &[String],
-    ) -> Result<Vec<TableColumns>, Failure> {
+    ) -> Result<Vec<TableColumns>, TargetError> {
         let action = "read the column names";
         let connection = Box::pin(self.connect("domicile-rights-catalog")).await?;
         // The rule check and the export report a pattern that cannot be expanded.

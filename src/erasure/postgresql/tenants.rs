@@ -16,7 +16,7 @@ use super::keys::KeyCache;
 use super::rules::{Rule, refused};
 use crate::tenants::{Expansion, SchemaTables, check_sources, expand, has_pattern};
 use domicile_api::rights_targets::TableErasure;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::Evidence;
 
 const ACTION: &str = "list the tenant schemas";
@@ -66,7 +66,7 @@ impl PostgreSql {
                 "no schema has a table that matches {}: create the first tenant, or correct the pattern",
                 rule.table
             );
-            return Err(Fault::whole(Failure::new(Reason::Missing, detail)));
+            return Err(Fault::whole(TargetError::new(FailureReason::Missing, detail)));
         }
         self.refuse_local_numbers(connection, &expansion).await?;
         Ok(Some(expansion))

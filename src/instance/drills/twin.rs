@@ -21,7 +21,7 @@ use domicile_api::PrivacyDataStore;
 use domicile_api::names::drills::{CONNECTIONS, PEOPLE};
 use domicile_api::names::rights::{Role, owner, role};
 use domicile_api::privacy_data_store::RightsAccess;
-use domicile_ledger::migrate::{grants, migrate};
+use domicile_ledger::migrate::{grants_sql, migrate};
 
 const SESSION_OPTIONS: &str = "-c statement_timeout=60s";
 
@@ -82,7 +82,7 @@ pub(super) async fn ensure(
     }
     // A worker normally needs no ledger schema in a target database, so the previous step revoked
     // those privileges. Grant them again.
-    execute(&connection.client, &grants(run)).await?;
+    execute(&connection.client, &grants_sql(run)).await?;
     let roles = Role::ALL.map(|kind| escape_identifier(&role(run, kind)));
     let sql = format!("GRANT CONNECT ON DATABASE {database} TO {}", roles.join(", "));
     execute(client, &sql).await

@@ -30,13 +30,13 @@ use crate::postgres::session::{LocalConnection, redact_error};
 use crate::workflows::access;
 use domicile_api::names::POSTGRES_PORT;
 use domicile_api::rights_targets::TableErasure;
-use domicile_backup::erased::{Erased, JournalRow, JournalBatch, UNARCHIVED_ROWS_FILE, WATERMARK_FILE, JournalWatermark, first_missing_object};
+use domicile_backup::erased::{ErasureJournalEntry, JournalRow, JournalBatch, UNARCHIVED_ROWS_FILE, WATERMARK_FILE, JournalWatermark, first_missing_object};
 use domicile_backup::layout::parse_journal_number;
 use domicile_backup::order::RestoreRequest;
 use domicile_backup::place::BackupSecret;
 use domicile_erasure::tenants::expand;
 use domicile_erasure::{Connector, Limits, PostgreSql, Presence, Socket, Subject};
-use domicile_ledger::failure::Failure;
+use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::{Evidence, Identifiers};
 use domicile_shared::files::read_bounded;
 use domicile_shared::postgres::Address;
@@ -232,7 +232,7 @@ impl ErasureReplay<'_> {
     fn decrypt_entries<'r>(&self, ciphertext: impl Iterator<Item = &'r Vec<u8>>) -> Result<SubjectsByRules, String> {
         let mut groups = SubjectsByRules::new();
         for ciphertext in ciphertext {
-            let entry = Erased::open(self.keys, ciphertext)
+            let entry = ErasureJournalEntry::decrypt(self.keys, ciphertext)
                 .map_err(|reason| format!("an erasure journal entry {reason}; restore with all keys of the source store's Secret \
                      STORE-backup-keys"))?;
             let rules = serde_json::to_string(&entry.rules).unwrap_or_default();
@@ -240,7 +240,7 @@ impl ErasureReplay<'_> {
                 let rules = apply_renames(entry.rules, &self.request.renamed);
                 (rules, BTreeSet::new())
             });
-            group.1.extend(entry.people);
+            group.1.extend(entry.subjects);
         }
         Ok(groups)
     }
@@ -339,7 +339,7 @@ impl ErasureReplay<'_> {
             .map(|identifiers| Subject { identifiers })
             .collect();
         let probed = connector.probe(&subjects, &[]).await;
-        let is_present = |probed: &Result<Presence, Failure>| matches!(probed, Ok(Presence::StillThere));
+        let is_present = |probed: &Result<Presence, TargetError>| matches!(probed, Ok(Presence::StillThere));
         probed.map_or(true, |probed| probed.iter().any(is_present))
     }
 

@@ -21,7 +21,7 @@ use domicile_api::names::{POSTGRES_PORT, SUPERUSER, rights};
 use domicile_backup::backups::RecoveryTarget;
 use domicile_backup::layout::WORKFLOWS_MARKER_FILE;
 use domicile_backup::place::BackupSecret;
-use domicile_ledger::record::note_restore;
+use domicile_ledger::record::log_restore;
 use domicile_ledger::roles;
 
 const LIST_LEDGERS_SQL: &str =
@@ -117,7 +117,7 @@ async fn restore_ledger(
     let restore_error =
         |e: anyhow::Error| format!("failed to restore the ledger of workflow {workflow}: {e:#}");
     // The workflow's roles may have been created after the recovery target.
-    roles::prepare(&connection.client, workflow)
+    roles::ensure_roles_and_database(&connection.client, workflow)
         .await
         .map_err(restore_error)?;
     let name = escape_identifier(&rights::database(workflow));
@@ -130,7 +130,7 @@ async fn restore_ledger(
     command.arg(file);
     run_tool(command, "pg_restore", tools, None, Duration::MAX).await?;
     let connection = connect(target, &rights::database(workflow)).await?;
-    note_restore(&connection.client).await.map_err(restore_error)
+    log_restore(&connection.client).await.map_err(restore_error)
 }
 
 fn add_connection_args(command: &mut tokio::process::Command, server: &RecoveredPostgres, database: &str) {

@@ -30,7 +30,7 @@ use super::postgres::session::{LocalConnection, redact_error};
 use domicile_api::PrivacyDataStore;
 use domicile_api::names::rights::{GROUP_ROLE, Role, database, role};
 use domicile_api::privacy_data_store::{RightsAccess, RightsTrouble};
-use domicile_ledger::{Migrated, migrate, roles};
+use domicile_ledger::{MigrationOutcome, migrate, roles};
 
 /// Interval between reconciliations if nothing has changed. A table that was dropped and recreated
 /// has lost its grants.
@@ -240,11 +240,11 @@ async fn reconcile(desired: DesiredAccess, socket: PostgresSocket) -> anyhow::Re
     for workflow in &desired.workflows {
         let name = &workflow.workflow;
         if workflow.ledger {
-            roles::prepare(&connection.client, name)
+            roles::ensure_roles_and_database(&connection.client, name)
                 .await
                 .with_context(|| format!("failed to set up the roles of workflow {name}"))?;
         } else {
-            execute(&connection.client, &roles::roles(name))
+            execute(&connection.client, &roles::ensure_roles_sql(name))
                 .await
                 .with_context(|| format!("failed to set up the roles of workflow {name}"))?;
         }
@@ -256,11 +256,11 @@ async fn reconcile(desired: DesiredAccess, socket: PostgresSocket) -> anyhow::Re
         let mut connection = connect(&socket, &database(name)).await?;
         let migrated = migrate(&mut connection.client, name).await;
         match migrated.with_context(|| format!("failed to migrate the ledger of workflow {name}"))? {
-            Migrated::Current => {}
-            Migrated::From(version) => {
+            MigrationOutcome::UpToDate => {}
+            MigrationOutcome::UpgradedFrom(version) => {
                 info!(workflow = %name, from = version, "migrated the ledger schema");
             }
-            Migrated::Newer(version) => report.warnings.push(format!(
+            MigrationOutcome::Newer(version) => report.warnings.push(format!(
                 "the ledger of workflow {name} has schema version {version}, which comes from a newer Domicile release but is \
                  compatible with this one"
             )),

@@ -8,15 +8,15 @@ use ring::aead::LessSafeKey;
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-use super::{Keyring, SecrecyError, bound, decrypt, encrypt};
+use super::{Keyring, CryptoError, associated_data, decrypt, encrypt};
 
 /// Encrypts and decrypts the export chunks of one request.
-pub struct PieceKey {
+pub struct ChunkKey {
     key: LessSafeKey,
     request: Uuid,
 }
 
-impl std::fmt::Debug for PieceKey {
+impl std::fmt::Debug for ChunkKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("PieceKey(..)")
     }
@@ -25,35 +25,35 @@ impl std::fmt::Debug for PieceKey {
 impl Keyring {
     /// Unwraps a request's key for use on its export. Fails if the epoch key is unavailable, or if
     /// the wrapped key was modified or belongs to another request.
-    pub fn piece_key(
+    pub fn chunk_key(
         &self,
         request: Uuid,
         key_epoch: Date,
         wrapped_key: &[u8],
-    ) -> Result<PieceKey, SecrecyError> {
-        let key = self.own_key(request, key_epoch, wrapped_key)?;
-        Ok(PieceKey { key, request })
+    ) -> Result<ChunkKey, CryptoError> {
+        let key = self.unwrap_request_key(request, key_epoch, wrapped_key)?;
+        Ok(ChunkKey { key, request })
     }
 }
 
-impl PieceKey {
+impl ChunkKey {
     /// Encrypts chunk `index` of the export step in `queue`.
-    pub fn seal(&self, lane: i32, number: i32, piece: &[u8]) -> Result<Vec<u8>, SecrecyError> {
-        encrypt(&self.key, piece, &self.place(lane, number))
+    pub fn encrypt(&self, queue: i32, index: i32, chunk: &[u8]) -> Result<Vec<u8>, CryptoError> {
+        encrypt(&self.key, chunk, &self.chunk_aad(queue, index))
     }
 
     /// Decrypts a chunk. Fails if it was modified, or was encrypted for another request or
     /// position.
-    pub fn open(
+    pub fn decrypt(
         &self,
-        lane: i32,
-        number: i32,
-        sealed: &[u8],
-    ) -> Result<Zeroizing<Vec<u8>>, SecrecyError> {
-        decrypt(&self.key, sealed, &self.place(lane, number))
+        queue: i32,
+        index: i32,
+        ciphertext: &[u8],
+    ) -> Result<Zeroizing<Vec<u8>>, CryptoError> {
+        decrypt(&self.key, ciphertext, &self.chunk_aad(queue, index))
     }
 
-    fn place(&self, lane: i32, number: i32) -> Vec<u8> {
-        bound(&format!("piece/{lane}/{number}"), self.request, None)
+    fn chunk_aad(&self, queue: i32, index: i32) -> Vec<u8> {
+        associated_data(&format!("piece/{queue}/{index}"), self.request, None)
     }
 }

@@ -12,22 +12,22 @@ fn day(text: &str) -> Date {
     text.parse().unwrap()
 }
 
-fn keys(days: &[&str]) -> tempfile::TempDir {
+fn key_dir(days: &[&str]) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     let write = |name: &str| {
-        let mut bytes = [0; KEY];
+        let mut bytes = [0; KEY_LEN];
         SystemRandom::new().fill(&mut bytes).unwrap();
         std::fs::write(dir.path().join(name), bytes).unwrap();
     };
-    write(HASH);
+    write(HASH_KEY_FILE);
     for day in days {
-        write(&format!("{EPOCH}{day}"));
+        write(&format!("{EPOCH_FILE_PREFIX}{day}"));
     }
     dir
 }
 
-fn filing(identifiers: &[(&str, &str)]) -> Filing {
-    Filing {
+fn new_submission(identifiers: &[(&str, &str)]) -> Submission {
+    Submission {
         id: Uuid::now_v7(),
         kind: Kind::Deletion,
         regimes: vec![Regime::EuGdpr, Regime::UsCaCcpa],
@@ -36,19 +36,19 @@ fn filing(identifiers: &[(&str, &str)]) -> Filing {
         received_at: Timestamp::UNIX_EPOCH,
         needs_approval: false,
         idempotency_key: Some("key-1".to_owned()),
-        reviewed: true,
+        review_if_no_match: true,
         message: None,
     }
 }
 
-fn seal(keyring: &Keyring, filing: &Filing) -> SealedFiling {
+fn encrypt_today(keyring: &Keyring, submission: &Submission) -> EncryptedSubmission {
     keyring
-        .seal_on(day(TODAY), filing, None, Timestamp::UNIX_EPOCH)
+        .encrypt_submission_on(day(TODAY), submission, None, Timestamp::UNIX_EPOCH)
         .unwrap()
 }
 
-fn open(keyring: &Keyring, of: &SealedFiling) -> Result<Identifiers, SecrecyError> {
-    keyring.open(of.id, of.key_epoch, &of.wrapped_key, &of.sealed)
+fn decrypt_submission(keyring: &Keyring, encrypted: &EncryptedSubmission) -> Result<Identifiers, CryptoError> {
+    keyring.decrypt_identifiers(encrypted.id, encrypted.key_epoch, &encrypted.wrapped_key, &encrypted.ciphertext)
 }
 
 fn contains(haystack: &[u8], needle: &str) -> bool {
@@ -61,207 +61,207 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn what_is_sealed_opens_and_shows_nothing(
+    fn identifiers_round_trip_and_ciphertext_hides_them(
         map in proptest::collection::btree_map("[a-z][A-Za-z0-9]{3,8}", "\\PC{4,80}", 1..5)
     ) {
-        let dir = keys(&[TODAY]);
-        let keyring = Keyring::read(dir.path()).unwrap();
-        let mut it = filing(&[]);
-        it.identifiers = Identifiers::from_iter(map);
-        let sealed = seal(&keyring, &it);
-        for (_, value) in it.identifiers.iter() {
-            prop_assert!(!contains(&sealed.sealed, value));
-            prop_assert!(!contains(&sealed.wrapped_key, value));
+        let dir = key_dir(&[TODAY]);
+        let keyring = Keyring::load(dir.path()).unwrap();
+        let mut submission = new_submission(&[]);
+        submission.identifiers = Identifiers::from_iter(map);
+        let encrypted = encrypt_today(&keyring, &submission);
+        for (_, value) in submission.identifiers.iter() {
+            prop_assert!(!contains(&encrypted.ciphertext, value));
+            prop_assert!(!contains(&encrypted.wrapped_key, value));
         }
-        prop_assert_eq!(open(&keyring, &sealed).unwrap(), it.identifiers);
+        prop_assert_eq!(decrypt_submission(&keyring, &encrypted).unwrap(), submission.identifiers);
     }
 
     #[test]
-    fn whoever_changes_a_byte_or_cuts_it_off_opens_nothing(byte in any::<prop::sample::Index>(), bit in 0..8_u8) {
-        let dir = keys(&[TODAY]);
-        let keyring = Keyring::read(dir.path()).unwrap();
-        let sealed = seal(&keyring, &filing(&[("email", "a@example.org")]));
-        fn inner(s: &mut SealedFiling) -> &mut Vec<u8> { &mut s.sealed }
-        fn outer(s: &mut SealedFiling) -> &mut Vec<u8> { &mut s.wrapped_key }
-        for of in [inner as fn(&mut SealedFiling) -> &mut Vec<u8>, outer] {
-            let mut changed = sealed.clone();
-            let bytes = of(&mut changed);
+    fn rejects_modified_or_truncated_ciphertext(byte in any::<prop::sample::Index>(), bit in 0..8_u8) {
+        let dir = key_dir(&[TODAY]);
+        let keyring = Keyring::load(dir.path()).unwrap();
+        let encrypted = encrypt_today(&keyring, &new_submission(&[("email", "a@example.org")]));
+        fn inner(s: &mut EncryptedSubmission) -> &mut Vec<u8> { &mut s.ciphertext }
+        fn outer(s: &mut EncryptedSubmission) -> &mut Vec<u8> { &mut s.wrapped_key }
+        for field in [inner as fn(&mut EncryptedSubmission) -> &mut Vec<u8>, outer] {
+            let mut changed = encrypted.clone();
+            let bytes = field(&mut changed);
             let at = byte.index(bytes.len());
             bytes[at] ^= 1 << bit;
-            prop_assert_eq!(open(&keyring, &changed), Err(SecrecyError::Sealed));
-            let mut cut = sealed.clone();
-            of(&mut cut).truncate(at);
-            prop_assert_eq!(open(&keyring, &cut), Err(SecrecyError::Sealed));
+            prop_assert_eq!(decrypt_submission(&keyring, &changed), Err(CryptoError::Decrypt));
+            let mut truncated = encrypted.clone();
+            field(&mut truncated).truncate(at);
+            prop_assert_eq!(decrypt_submission(&keyring, &truncated), Err(CryptoError::Decrypt));
         }
     }
 
     #[test]
-    fn two_lists_of_parts_never_have_one_hash(
+    fn different_part_lists_have_different_digests(
         a in proptest::collection::vec("[a-c,=]{0,3}", 0..4), b in proptest::collection::vec("[a-c,=]{0,3}", 0..4)
     ) {
-        let dir = keys(&[]);
-        let keys = Keys::read(dir.path()).unwrap();
-        let digest = |of: &[String]| keys.digest("p", of.iter().map(String::as_str));
+        let dir = key_dir(&[]);
+        let keys = KeySet::load(dir.path()).unwrap();
+        let digest = |parts: &[String]| keys.digest("p", parts.iter().map(String::as_str));
         prop_assert_eq!(a == b, digest(&a) == digest(&b));
     }
 }
 
 #[test]
-fn what_somebody_wrote_opens_with_their_request_alone() {
-    let dir = keys(&[TODAY]);
-    let keyring = Keyring::read(dir.path()).unwrap();
-    let plain = filing(&[("email", "a@example.org")]);
+fn message_decrypts_only_for_its_request() {
+    let dir = key_dir(&[TODAY]);
+    let keyring = Keyring::load(dir.path()).unwrap();
+    let without_message = new_submission(&[("email", "a@example.org")]);
     let text = "I moved.\n  It is 4 Main Street now.".to_owned();
-    let wrote = Filing {
-        message: Some(Message(text.clone())),
-        ..plain.clone()
+    let with_message = Submission {
+        message: Some(SubjectMessage(text.clone())),
+        ..without_message.clone()
     };
-    let sealed = seal(&keyring, &wrote);
-    let message = sealed.message.clone().unwrap();
+    let encrypted = encrypt_today(&keyring, &with_message);
+    let message = encrypted.message.clone().unwrap();
     assert!(!contains(&message, "Main"));
-    let open = |id| keyring.open_message(id, sealed.key_epoch, &sealed.wrapped_key, &message);
-    assert_eq!(open(wrote.id).unwrap().0, text);
-    assert!(open(Uuid::now_v7()).is_err());
+    let decrypt_for = |id| keyring.decrypt_message(id, encrypted.key_epoch, &encrypted.wrapped_key, &message);
+    assert_eq!(decrypt_for(with_message.id).unwrap().0, text);
+    assert!(decrypt_for(Uuid::now_v7()).is_err());
     // The message is part of the content hash.
-    assert_ne!(sealed.content, seal(&keyring, &plain).content);
+    assert_ne!(encrypted.content_hash, encrypt_today(&keyring, &without_message).content_hash);
 }
 
 #[test]
-fn nothing_opens_for_another_request_or_another_day() {
-    let dir = keys(&[TODAY, "2026-11-28"]);
-    let keyring = Keyring::read(dir.path()).unwrap();
-    let one = seal(&keyring, &filing(&[("email", "a@example.org")]));
-    let two = seal(&keyring, &filing(&[("email", "a@example.org")]));
-    assert!(open(&keyring, &one).is_ok());
-    let mut wrong = one.clone();
-    wrong.id = two.id;
-    assert_eq!(open(&keyring, &wrong), Err(SecrecyError::Sealed));
-    let mut wrong = one.clone();
-    wrong.sealed = two.sealed;
-    assert_eq!(open(&keyring, &wrong), Err(SecrecyError::Sealed));
-    let mut wrong = one.clone();
-    wrong.key_epoch = day("2026-11-28");
-    assert_eq!(open(&keyring, &wrong), Err(SecrecyError::Sealed));
+fn ciphertext_is_bound_to_request_and_epoch() {
+    let dir = key_dir(&[TODAY, "2026-11-28"]);
+    let keyring = Keyring::load(dir.path()).unwrap();
+    let first = encrypt_today(&keyring, &new_submission(&[("email", "a@example.org")]));
+    let second = encrypt_today(&keyring, &new_submission(&[("email", "a@example.org")]));
+    assert!(decrypt_submission(&keyring, &first).is_ok());
+    let mut tampered = first.clone();
+    tampered.id = second.id;
+    assert_eq!(decrypt_submission(&keyring, &tampered), Err(CryptoError::Decrypt));
+    let mut tampered = first.clone();
+    tampered.ciphertext = second.ciphertext;
+    assert_eq!(decrypt_submission(&keyring, &tampered), Err(CryptoError::Decrypt));
+    let mut tampered = first.clone();
+    tampered.key_epoch = day("2026-11-28");
+    assert_eq!(decrypt_submission(&keyring, &tampered), Err(CryptoError::Decrypt));
     // Two requests for the same data subject share their hashes, but not their keys.
-    assert_eq!((one.subject, one.hashes), (two.subject, two.hashes));
-    assert_ne!(one.wrapped_key[1..], two.wrapped_key[1..]);
+    assert_eq!((first.subject_hash, first.hashes), (second.subject_hash, second.hashes));
+    assert_ne!(first.wrapped_key[1..], second.wrapped_key[1..]);
 }
 
 #[test]
-fn the_same_content_is_the_same_whatever_the_order_and_the_time() {
-    let dir = keys(&[TODAY]);
-    let keyring = Keyring::read(dir.path()).unwrap();
-    let first = filing(&[("email", "a@example.org"), ("customerId", "12")]);
-    let of = |filing: &Filing| seal(&keyring, filing).content;
-    let content = of(&first);
-    let mut again = first.clone();
-    again.id = Uuid::now_v7();
-    again.regimes = vec![Regime::UsCaCcpa, Regime::EuGdpr, Regime::EuGdpr];
-    again.received_at = "2026-11-29T10:00:00Z".parse().unwrap();
-    assert_eq!(of(&again), content);
+fn content_hash_ignores_id_regime_order_and_time() {
+    let dir = key_dir(&[TODAY]);
+    let keyring = Keyring::load(dir.path()).unwrap();
+    let first = new_submission(&[("email", "a@example.org"), ("customerId", "12")]);
+    let content_hash = |submission: &Submission| encrypt_today(&keyring, submission).content_hash;
+    let content = content_hash(&first);
+    let mut retried = first.clone();
+    retried.id = Uuid::now_v7();
+    retried.regimes = vec![Regime::UsCaCcpa, Regime::EuGdpr, Regime::EuGdpr];
+    retried.received_at = "2026-11-29T10:00:00Z".parse().unwrap();
+    assert_eq!(content_hash(&retried), content);
     let mut other = first.clone();
     other.regimes = vec![Regime::EuGdpr];
-    assert_ne!(of(&other), content);
+    assert_ne!(content_hash(&other), content);
     let mut other = first.clone();
     other.kind = Kind::Access;
-    assert_ne!(of(&other), content);
+    assert_ne!(content_hash(&other), content);
     let mut other = first.clone();
     other.channel = Channel::Agent;
-    assert_ne!(of(&other), content);
+    assert_ne!(content_hash(&other), content);
     let mut other = first.clone();
     other.needs_approval = true;
-    assert_ne!(of(&other), content);
+    assert_ne!(content_hash(&other), content);
     let mut other = first;
     other.identifiers.add("customerId", "13");
-    assert_ne!(of(&other), content);
+    assert_ne!(content_hash(&other), content);
 }
 
 #[test]
-fn the_length_says_little() {
-    let dir = keys(&[TODAY]);
-    let keyring = Keyring::read(dir.path()).unwrap();
-    let length = |value: &str| seal(&keyring, &filing(&[("email", value)])).sealed.len();
+fn padding_hides_identifier_length() {
+    let dir = key_dir(&[TODAY]);
+    let keyring = Keyring::load(dir.path()).unwrap();
+    let length = |value: &str| encrypt_today(&keyring, &new_submission(&[("email", value)])).ciphertext.len();
     assert_eq!(length("a@b.c"), length("somebody@example.org"));
 }
 
 #[test]
-fn a_new_key_is_used_without_a_restart_and_a_destroyed_one_opens_nothing() {
-    let dir = keys(&["2026-11-28"]);
-    let keyring = Keyring::read(dir.path()).unwrap();
-    let it = filing(&[("email", "a@example.org")]);
+fn picks_up_added_and_destroyed_keys_without_restart() {
+    let dir = key_dir(&["2026-11-28"]);
+    let keyring = Keyring::load(dir.path()).unwrap();
+    let submission = new_submission(&[("email", "a@example.org")]);
     // Today's key does not exist yet, so yesterday's is used.
-    let old = seal(&keyring, &it);
+    let old = encrypt_today(&keyring, &submission);
     assert_eq!(old.key_epoch, day("2026-11-28"));
-    std::fs::write(dir.path().join("epoch-2026-11-29"), [7; KEY]).unwrap();
-    assert_eq!(seal(&keyring, &it).key_epoch, day(TODAY));
+    std::fs::write(dir.path().join("epoch-2026-11-29"), [7; KEY_LEN]).unwrap();
+    assert_eq!(encrypt_today(&keyring, &submission).key_epoch, day(TODAY));
     std::fs::remove_file(dir.path().join("epoch-2026-11-28")).unwrap();
     // Force a reload, so that the keyring notices the removal.
     keyring.keys(Duration::ZERO);
     assert_eq!(
-        open(&keyring, &old),
-        Err(SecrecyError::KeyGone(day("2026-11-28")))
+        decrypt_submission(&keyring, &old),
+        Err(CryptoError::KeyUnavailable(day("2026-11-28")))
     );
     // A clock that is a day behind uses tomorrow's key. A key that is two days old is not used.
-    let on = |d: &str| keyring.seal_on(day(d), &it, None, Timestamp::UNIX_EPOCH);
-    assert!(on("2026-11-28").is_ok() && on("2026-11-30").is_ok());
+    let encrypt_on = |d: &str| keyring.encrypt_submission_on(day(d), &submission, None, Timestamp::UNIX_EPOCH);
+    assert!(encrypt_on("2026-11-28").is_ok() && encrypt_on("2026-11-30").is_ok());
     assert_eq!(
-        on("2026-12-01"),
-        Err(SecrecyError::NoKey(day("2026-12-01")))
+        encrypt_on("2026-12-01"),
+        Err(CryptoError::NoCurrentKey(day("2026-12-01")))
     );
     // A failed reload keeps the cached keys.
-    std::fs::remove_file(dir.path().join(HASH)).unwrap();
+    std::fs::remove_file(dir.path().join(HASH_KEY_FILE)).unwrap();
     keyring.keys(Duration::ZERO);
-    assert_eq!(seal(&keyring, &it).key_epoch, day(TODAY));
+    assert_eq!(encrypt_today(&keyring, &submission).key_epoch, day(TODAY));
 }
 
 #[test]
-fn what_is_no_key_is_refused_in_clear_words() {
-    let refused = |dir: &tempfile::TempDir| format!("{:#}", Keyring::read(dir.path()).unwrap_err());
-    let dir = keys(&[TODAY]);
-    std::fs::write(dir.path().join(format!("{EPOCH}{TODAY}")), [b'k'; 44]).unwrap();
-    let words = refused(&dir);
+fn rejects_invalid_key_files_with_clear_errors() {
+    let load_error = |dir: &tempfile::TempDir| format!("{:#}", Keyring::load(dir.path()).unwrap_err());
+    let dir = key_dir(&[TODAY]);
+    std::fs::write(dir.path().join(format!("{EPOCH_FILE_PREFIX}{TODAY}")), [b'k'; 44]).unwrap();
+    let message = load_error(&dir);
     assert!(
-        words.contains("has 44 bytes, but must have exactly 32") && words.contains(TODAY),
-        "{words}"
+        message.contains("has 44 bytes, but must have exactly 32") && message.contains(TODAY),
+        "{message}"
     );
-    assert!(!words.contains("kkk"), "{words}");
-    let dir = keys(&["someday"]);
-    assert!(refused(&dir).contains("invalid name: expected epoch-YYYY-MM-DD"));
-    let dir = keys(&[TODAY]);
-    std::fs::remove_file(dir.path().join(HASH)).unwrap();
-    assert!(refused(&dir).contains("hash does not exist"));
+    assert!(!message.contains("kkk"), "{message}");
+    let dir = key_dir(&["someday"]);
+    assert!(load_error(&dir).contains("invalid name: expected epoch-YYYY-MM-DD"));
+    let dir = key_dir(&[TODAY]);
+    std::fs::remove_file(dir.path().join(HASH_KEY_FILE)).unwrap();
+    assert!(load_error(&dir).contains("hash does not exist"));
     // The kubelet's own entries in the directory are ignored.
-    let dir = keys(&[TODAY]);
+    let dir = key_dir(&[TODAY]);
     std::fs::create_dir(dir.path().join("..2026_11_29")).unwrap();
-    assert!(Keyring::read(dir.path()).is_ok());
+    assert!(Keyring::load(dir.path()).is_ok());
     assert_eq!(
-        format!("{:?}", Keyring::read(dir.path()).unwrap()),
+        format!("{:?}", Keyring::load(dir.path()).unwrap()),
         "Keyring(..)"
     );
 }
 
 #[test]
-fn a_text_opens_for_its_purpose_while_its_days_key_is_there() {
+fn token_is_bound_to_purpose_and_epoch_key() {
     // Include tomorrow's key, in case the test runs across midnight.
     let today = Timestamp::now().to_zoned(TimeZone::UTC).date();
     let days = [today, today.tomorrow().unwrap()].map(|day| day.to_string());
-    let dir = keys(&days.each_ref().map(String::as_str));
-    let keyring = Keyring::read(dir.path()).unwrap();
-    let mut sealed = keyring.seal_text("session", b"ada").unwrap();
-    assert!(!contains(&sealed, "ada"));
-    assert_eq!(&keyring.open_text("session", &sealed).unwrap()[..], b"ada");
-    assert!(keyring.open_text("begin", &sealed).is_err());
-    let others = keys(&days.each_ref().map(String::as_str));
-    let others = Keyring::read(others.path()).unwrap();
+    let dir = key_dir(&days.each_ref().map(String::as_str));
+    let keyring = Keyring::load(dir.path()).unwrap();
+    let mut encrypted = keyring.encrypt_token("session", b"ada").unwrap();
+    assert!(!contains(&encrypted, "ada"));
+    assert_eq!(&keyring.decrypt_token("session", &encrypted).unwrap()[..], b"ada");
+    assert!(keyring.decrypt_token("begin", &encrypted).is_err());
+    let other_keys = key_dir(&days.each_ref().map(String::as_str));
+    let other_keys = Keyring::load(other_keys.path()).unwrap();
     assert_eq!(
-        others.open_text("session", &sealed),
-        Err(SecrecyError::Sealed)
+        other_keys.decrypt_token("session", &encrypted),
+        Err(CryptoError::Decrypt)
     );
     let other_day = day("2020-01-01").to_string();
-    sealed[..other_day.len()].copy_from_slice(other_day.as_bytes());
+    encrypted[..other_day.len()].copy_from_slice(other_day.as_bytes());
     assert_eq!(
-        keyring.open_text("session", &sealed),
-        Err(SecrecyError::KeyGone(day("2020-01-01")))
+        keyring.decrypt_token("session", &encrypted),
+        Err(CryptoError::KeyUnavailable(day("2020-01-01")))
     );
-    assert!(keyring.open_text("session", b"short").is_err());
+    assert!(keyring.decrypt_token("session", b"short").is_err());
 }

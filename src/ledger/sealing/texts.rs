@@ -9,38 +9,38 @@ use jiff::tz::TimeZone;
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-use super::{FRESH, Keyring, SecrecyError, bound, decrypt, encrypt};
+use super::{RELOAD_INTERVAL, Keyring, CryptoError, associated_data, decrypt, encrypt};
 
 /// The length of a date such as `2026-12-05`.
-const DAY: usize = 10;
+const DATE_LEN: usize = 10;
 
 impl Keyring {
     /// Encrypts a token with today's key. Fails if there is no such key.
-    pub fn seal_text(&self, purpose: &str, text: &[u8]) -> Result<Vec<u8>, SecrecyError> {
+    pub fn encrypt_token(&self, purpose: &str, plaintext: &[u8]) -> Result<Vec<u8>, CryptoError> {
         let today = Timestamp::now().to_zoned(TimeZone::UTC).date();
-        let keys = self.keys(FRESH);
-        let (day, key) = keys.of_today(today).ok_or(SecrecyError::NoKey(today))?;
-        let mut sealed = day.to_string().into_bytes();
-        sealed.extend(encrypt(key, text, &place(purpose, day))?);
-        Ok(sealed)
+        let keys = self.keys(RELOAD_INTERVAL);
+        let (day, key) = keys.current_epoch_key(today).ok_or(CryptoError::NoCurrentKey(today))?;
+        let mut token = day.to_string().into_bytes();
+        token.extend(encrypt(key, plaintext, &token_aad(purpose, day))?);
+        Ok(token)
     }
 
     /// Decrypts a token. Fails if its epoch key is unavailable, or if it was modified or encrypted
     /// for another purpose.
-    pub fn open_text(
+    pub fn decrypt_token(
         &self,
         purpose: &str,
-        sealed: &[u8],
-    ) -> Result<Zeroizing<Vec<u8>>, SecrecyError> {
-        let (day, sealed) = sealed.split_at_checked(DAY).ok_or(SecrecyError::Sealed)?;
+        token: &[u8],
+    ) -> Result<Zeroizing<Vec<u8>>, CryptoError> {
+        let (day, token) = token.split_at_checked(DATE_LEN).ok_or(CryptoError::Decrypt)?;
         let day: Option<Date> = std::str::from_utf8(day).ok().and_then(|d| d.parse().ok());
-        let day = day.ok_or(SecrecyError::Sealed)?;
-        let keys = self.keys(FRESH);
-        let key = keys.epochs.get(&day).ok_or(SecrecyError::KeyGone(day))?;
-        decrypt(key, sealed, &place(purpose, day))
+        let day = day.ok_or(CryptoError::Decrypt)?;
+        let keys = self.keys(RELOAD_INTERVAL);
+        let key = keys.epochs.get(&day).ok_or(CryptoError::KeyUnavailable(day))?;
+        decrypt(key, token, &token_aad(purpose, day))
     }
 }
 
-fn place(purpose: &str, day: Date) -> Vec<u8> {
-    bound(&format!("text/{purpose}"), Uuid::nil(), Some(day))
+fn token_aad(purpose: &str, day: Date) -> Vec<u8> {
+    associated_data(&format!("text/{purpose}"), Uuid::nil(), Some(day))
 }

@@ -30,7 +30,7 @@ use crate::geography::ReferenceCaches;
 use domicile_api::names::rights::{Role, role};
 use domicile_api::rights_workflow::Backlog;
 use domicile_api::{PrivacyDataStore, RightsWorkflow, names};
-use domicile_ledger::Counts;
+use domicile_ledger::LedgerCounts;
 use domicile_shared::postgres::{Address, ClientIdentity, Session, Trouble, code};
 
 /// How often the loop checks which ledgers are due for a poll.
@@ -375,7 +375,7 @@ async fn query_summary(
     let value: serde_json::Value = row
         .try_get(0)
         .map_err(|_| "the result of the backlog query could not be parsed")?;
-    let counts: Counts = serde_json::from_value(value)
+    let counts: LedgerCounts = serde_json::from_value(value)
         .map_err(|_| "the result of the backlog query could not be parsed")?;
     Ok(LedgerSummary::from(&counts))
 }

@@ -100,14 +100,14 @@ pub async fn sign_head(
         )
     })?;
     let number = last.as_ref().map_or(0, |(checkpoint, _)| checkpoint.number);
-    let head = record::head(session, number).await.map_err(Error::msg)?;
+    let head = record::read_chain_head(session, number).await.map_err(Error::msg)?;
     if let (Some((checkpoint, signature)), Some(in_ledger)) = (&last, &head.signed)
         && in_ledger.hash == checkpoint.hash
         && in_ledger.signature != Some(serde_json::to_value(signature)?)
     {
         // The ledger was unreachable when this checkpoint was signed, or has since lost the
         // signature.
-        let stored = record::sign(session, number, signature).await;
+        let stored = record::store_signature(session, number, signature).await;
         stored.map_err(Error::msg)?;
     }
     let owner = Owner {
@@ -149,7 +149,7 @@ pub async fn sign_head(
             .emit_event(event_reasons::RECORD_BROKEN, true, &note)
             .await;
     }
-    let stored = record::sign(session, next.number, &signature).await;
+    let stored = record::store_signature(session, next.number, &signature).await;
     stored.map_err(Error::msg)
 }
 

@@ -7,18 +7,18 @@
 use super::observe::ObservedState;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::rights_workflow::AcceptedOmission;
-use domicile_ledger::model::{Finding, Weight};
+use domicile_ledger::model::{Finding, Severity};
 
 /// The maximum number of findings in a condition message. `kubectl domicile requests` shows all.
 const MAX_LISTED_FINDINGS: usize = 8;
 
 /// Returns the findings of one severity with their target names, for targets that are still in the
 /// spec.
-pub fn findings(observed: &ObservedState, severity: Weight) -> impl Iterator<Item = (&str, &Finding)> {
+pub fn findings(observed: &ObservedState, severity: Severity) -> impl Iterator<Item = (&str, &Finding)> {
     let targets = &observed.workflow.spec.targets;
     let summary = observed.ledger.summary().into_iter();
     summary.flat_map(|t| &t.findings)
-        .filter(move |(name, f)| f.weight == severity && targets.iter().any(|t| t.name == *name))
+        .filter(move |(name, f)| f.severity == severity && targets.iter().any(|t| t.name == *name))
         .map(|(name, finding)| (name.as_str(), finding))
 }
 
@@ -29,14 +29,14 @@ fn find_acceptance<'o>(
     finding: &Finding,
 ) -> Option<&'o AcceptedOmission> {
     let mut acceptances = observed.workflow.spec.accepted_omissions.iter();
-    acceptances.find(|a| a.target == target && finding.is_called(&a.omission))
+    acceptances.find(|a| a.target == target && finding.matches_acceptance(&a.omission))
 }
 
 /// Formats a finding, including the name under which it can be accepted, if it has one.
 fn format_finding(target: &str, finding: &Finding) -> String {
     let detail = &finding.detail;
     match &finding.about {
-        Some(about) if finding.weight == Weight::LeavesOut => {
+        Some(about) if finding.severity == Severity::Omission => {
             format!("target {target}, omission `{about}`: {detail}")
         }
         Some(about) if !detail.contains(about.as_str()) => {
@@ -50,8 +50,8 @@ fn format_finding(target: &str, finding: &Finding) -> String {
 /// covers the data.
 fn unmatched_acceptances(observed: &ObservedState) -> Vec<String> {
     let has_finding = |a: &&AcceptedOmission| {
-        let mut entries = findings(observed, Weight::LeavesOut);
-        entries.any(|(target, f)| a.target == target && f.is_called(&a.omission))
+        let mut entries = findings(observed, Severity::Omission);
+        entries.any(|(target, f)| a.target == target && f.matches_acceptance(&a.omission))
     };
     let entries = observed.workflow.spec.accepted_omissions.iter();
     let entries = entries.filter(|a| !has_finding(a));
@@ -81,7 +81,7 @@ pub fn rules_complete_condition(observed: &ObservedState) -> ConditionDraft {
         );
     }
     let (mut unaccepted, mut accepted_omissions, mut blocks_requests) = (Vec::new(), Vec::new(), false);
-    for (target, finding) in findings(observed, Weight::LeavesOut) {
+    for (target, finding) in findings(observed, Severity::Omission) {
         match find_acceptance(observed, target, finding) {
             Some(accepted) => accepted_omissions.push(format!(
                 "{} in target {target} (reason: {:?})",
@@ -116,7 +116,7 @@ pub fn rules_complete_condition(observed: &ObservedState) -> ConditionDraft {
             "no coverage scan has reported personal data that the rules do not cover".to_owned()
         }
     };
-    let advice = findings(observed, Weight::Advice).map(|(target, finding)| format_finding(target, finding));
+    let advice = findings(observed, Severity::Advice).map(|(target, finding)| format_finding(target, finding));
     if let Some(advice) = format_list(advice.collect()) {
         message = format!("{message}. Recommendation for {advice}");
     }

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use jiff::civil::Date;
 
-use domicile_ledger::model::{Acceptance, Finding, Weight};
-use domicile_ledger::{Counts, HeldUp, StepCount};
+use domicile_ledger::model::{Acceptance, Finding, Severity};
+use domicile_ledger::{LedgerCounts, FailureSummary, StepCount};
 
 /// The number of consecutive failed reads after which the previous result is stale. Fewer are
 /// tolerated because a failover takes about a second.
@@ -54,11 +54,11 @@ pub struct TargetFailure {
     pub detail: String,
 }
 
-impl From<&Counts> for LedgerSummary {
-    fn from(counts: &Counts) -> Self {
+impl From<&LedgerCounts> for LedgerSummary {
+    fn from(counts: &LedgerCounts) -> Self {
         let to_i64 = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
         let nearest = counts.nearest_deadline();
-        let to_failure = |target: &str, failure: &HeldUp| TargetFailure {
+        let to_failure = |target: &str, failure: &FailureSummary| TargetFailure {
             target: target.to_owned(),
             reason: failure.reason.clone(),
             detail: failure.detail.clone(),
@@ -66,7 +66,7 @@ impl From<&Counts> for LedgerSummary {
         // Only the name of a removed target is needed.
         let (retired, current): (Vec<&StepCount>, Vec<_>) =
             counts.steps.iter().partition(|s| s.retired);
-        let collect_failures = |failure: fn(&StepCount) -> Option<&HeldUp>| {
+        let collect_failures = |failure: fn(&StepCount) -> Option<&FailureSummary>| {
             let failures = current.iter();
             let failures = failures.filter_map(|s| Some(to_failure(&s.target, failure(s)?)));
             let mut failures: Vec<TargetFailure> = failures.collect();
@@ -75,7 +75,7 @@ impl From<&Counts> for LedgerSummary {
             failures
         };
         let omissions = counts.findings.iter();
-        let omissions = omissions.filter(|f| f.finding.weight == Weight::LeavesOut);
+        let omissions = omissions.filter(|f| f.finding.severity == Severity::Omission);
         Self {
             omission_regions: (counts.held > 0).then(|| omissions.map(|f| f.region.clone()).collect()),
             open: to_i64(counts.open()),
@@ -85,8 +85,8 @@ impl From<&Counts> for LedgerSummary {
             empty: counts.empty,
             read_at: counts.at,
             in_review: counts.nobody_found() > 0,
-            failing: collect_failures(|s| s.held_up.as_ref()),
-            partially_failing: collect_failures(|s| s.last_failure.as_ref().filter(|_| s.held_up.is_none())),
+            failing: collect_failures(|s| s.target_failure.as_ref()),
+            partially_failing: collect_failures(|s| s.last_failure.as_ref().filter(|_| s.target_failure.is_none())),
             retired: retired.iter().map(|s| s.target.clone()).collect(),
             // The set deduplicates identical findings from several regions.
             findings: counts
@@ -167,7 +167,7 @@ mod tests {
         };
         let failure = json!({ "reason": "refused", "detail": "why" });
         let finding = |region: &str| json!({ "target": "a", "region": region, "weight": "leaves-out", "detail": "view v" });
-        let mut counts: Counts = serde_json::from_value(json!({
+        let mut counts: LedgerCounts = serde_json::from_value(json!({
             "at": "2027-01-01T00:00:00Z", "epochs": [], "empty": false,
             "requests": [{ "state": "in-review", "count": 1, "overdue": 0, "within_day": 0, "within_week": 0, "within_month": 1 }],
             "steps": [

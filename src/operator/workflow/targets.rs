@@ -19,7 +19,7 @@ use crate::store::primary;
 use domicile_api::conditions::{ConditionDraft, reasons};
 use domicile_api::rights_targets::SecretKeyRef;
 use domicile_api::{PrivacyDataStore, RightsWorkflow, conditions, labels};
-use domicile_ledger::model::Weight;
+use domicile_ledger::model::Severity;
 
 /// The maximum number of a Secret's keys listed in a message.
 const MAX_LISTED_KEYS: usize = 10;
@@ -117,7 +117,7 @@ pub fn collect_issues(observed: &ObservedState) -> Vec<TargetIssue> {
                 " (last known result, because no worker is running; the check is repeated when a privacy request starts one)"
             }
         };
-        let found = rules::findings(observed, Weight::Fails);
+        let found = rules::findings(observed, Severity::Blocking);
         let found = found.filter(|(target, finding)| !is_reported(target, &finding.detail));
         issues.extend(found.map(|(target, finding)| TargetIssue {
             blocks_readiness: false,

@@ -14,8 +14,8 @@ use uuid::Uuid;
 use super::problem::Document;
 use super::validate::{NewRequest, word};
 pub use counts::{EndedTally, KindTally, RuleTally, StateTally, Tally, TargetTally};
-use domicile_ledger::model::{self, Evidence, Filing, Outcome, State};
-use domicile_ledger::{self, Listed, RequestView, StepState, StepView};
+use domicile_ledger::model::{self, Evidence, Submission, FinalOutcome, RequestState};
+use domicile_ledger::{self, RequestSummary, RequestView, StepState, StepView};
 use domicile_rules::deadlines::Clocks;
 
 /// A privacy request, with its deadlines and its progress in each target.
@@ -300,8 +300,8 @@ pub fn left_out(view: &RequestView) -> Option<HeldUp> {
     Some(HeldUp { reason, detail })
 }
 
-impl From<domicile_ledger::HeldUp> for HeldUp {
-    fn from(h: domicile_ledger::HeldUp) -> Self {
+impl From<domicile_ledger::FailureSummary> for HeldUp {
+    fn from(h: domicile_ledger::FailureSummary) -> Self {
         Self {
             reason: h.reason,
             detail: h.detail,
@@ -312,16 +312,16 @@ impl From<domicile_ledger::HeldUp> for HeldUp {
 impl Request {
     /// Builds the response for a submission that has just been committed.
     #[must_use]
-    pub fn filed(filing: &Filing, clocks: &Clocks) -> Self {
+    pub fn filed(filing: &Submission, clocks: &Clocks) -> Self {
         Self {
             id: filing.id,
             kind: word(filing.kind),
             state: word(if filing.needs_approval {
-                State::AwaitingApproval
+                RequestState::AwaitingApproval
             } else if filing.kind.is_by_hand() {
-                State::InReview
+                RequestState::InReview
             } else {
-                State::Open
+                RequestState::Open
             }),
             regimes: filing.regimes.iter().map(word).collect(),
             channel: word(filing.channel),
@@ -341,7 +341,7 @@ impl Request {
 
 impl From<RequestView> for Request {
     fn from(v: RequestView) -> Self {
-        let held_up = left_out(&v).filter(|_| v.state == State::InReview);
+        let held_up = left_out(&v).filter(|_| v.state == RequestState::InReview);
         Self {
             held_up,
             id: v.id,
@@ -381,18 +381,18 @@ impl From<StepView> for Step {
         };
         let (outcome, until, section) = match s.outcome {
             None => (None, None, None),
-            Some(Outcome::Absent) => (Some("absent"), None, None),
-            Some(Outcome::Bounded { until }) => (Some("bounded"), Some(until), None),
-            Some(Outcome::Excepted { section }) => (Some("excepted"), None, Some(section)),
-            Some(Outcome::Retired) => (Some("retired"), None, None),
-            Some(Outcome::Exported) => (Some("exported"), None, None),
+            Some(FinalOutcome::Absent) => (Some("absent"), None, None),
+            Some(FinalOutcome::Bounded { until }) => (Some("bounded"), Some(until), None),
+            Some(FinalOutcome::Excepted { section }) => (Some("excepted"), None, Some(section)),
+            Some(FinalOutcome::Retired) => (Some("retired"), None, None),
+            Some(FinalOutcome::Exported) => (Some("exported"), None, None),
         };
         // A leased step also has a due time, but that is the expiry of its lease, not a retry.
         let waits = s.state == StepState::Waiting && !s.retired;
         let held_up = if s.retired {
             Some(HeldUp::retired(&s.target))
         } else {
-            s.held_up.map(HeldUp::from)
+            s.target_failure.map(HeldUp::from)
         };
         Self {
             target: s.target,
@@ -618,8 +618,8 @@ pub struct Entry {
     pub steps_failing: u32,
 }
 
-impl From<Listed> for Entry {
-    fn from(l: Listed) -> Self {
+impl From<RequestSummary> for Entry {
+    fn from(l: RequestSummary) -> Self {
         Self {
             id: l.id,
             kind: word(l.kind),

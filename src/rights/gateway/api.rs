@@ -41,7 +41,7 @@ use super::metrics::Metrics;
 use super::problem::{Problem, ProblemKind};
 use super::settings::GatewaySettings;
 use crate::log_fields::call_span;
-use domicile_ledger::{Act, Changed, Ledger, LedgerError};
+use domicile_ledger::{RequestAction, ActionOutcome, Ledger, LedgerError};
 
 /// How long an HTTP request waits for the ledger. A partitioned region makes the ledger unavailable
 /// for six seconds, and a request that arrives at the start of that outage should still succeed.
@@ -120,11 +120,11 @@ async fn patiently<T, F>(
 where
     F: Future<Output = Result<T, LedgerError>>,
 {
-    let asked = domicile_ledger::patiently(LEDGER, || ask(settings.ledger()));
+    let asked = domicile_ledger::retry_while_unavailable(LEDGER, || ask(settings.ledger()));
     asked.await.map_err(|e| match e {
         LedgerError::Unavailable(_) => away(),
-        LedgerError::Full(what) => full(what),
-        LedgerError::Refused(_) => {
+        LedgerError::ResourceExhausted(what) => full(what),
+        LedgerError::Rejected(_) => {
             tracing::error!(error = %e, "ledger query failed");
             broken()
         }
@@ -132,14 +132,14 @@ where
 }
 
 /// Applies a user action to a request on behalf of `caller`.
-async fn act(gateway: &Gateway, id: Uuid, caller: &Caller, act: &Act) -> Result<Changed, Problem> {
+async fn act(gateway: &Gateway, id: Uuid, caller: &Caller, act: &RequestAction) -> Result<ActionOutcome, Problem> {
     let who: &str = &caller.name;
     let has_desk = gateway.settings.workflow().has_desk;
     patiently(&gateway.settings, |ledger| async move {
         if has_desk {
-            ledger.act_tracked(id, who, act).await
+            ledger.apply_action_tracked(id, who, act).await
         } else {
-            ledger.act(id, who, act).await
+            ledger.apply_action(id, who, act).await
         }
     })
     .await

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 
 use super::answers::Tally;
-use domicile_ledger::model::State;
+use domicile_ledger::model::RequestState;
 use domicile_ledger::{Ledger, LedgerError, ListFilter, StepState};
 
 /// Number of open requests, earliest deadline first, that are scanned for failing steps.
@@ -33,15 +33,15 @@ pub async fn count(ledger: &Ledger) -> Result<Tally, LedgerError> {
 /// Returns each target's earliest scheduled retry among the most urgent failing requests.
 async fn next_tries(ledger: &Ledger) -> Result<BTreeMap<String, Timestamp>, LedgerError> {
     let open = ListFilter {
-        state: Some(State::Open),
+        state: Some(RequestState::Open),
         due_before: None,
     };
-    let urgent = ledger.list(&open, None, URGENT).await?;
+    let urgent = ledger.list_requests(&open, None, URGENT).await?;
     let failing = urgent.iter().filter(|r| r.steps_failing > 0);
     let mut tries: BTreeMap<String, Timestamp> = BTreeMap::new();
     for request in failing.take(READ) {
         // The request may have been removed since it was listed.
-        let Some(view) = ledger.read(request.id).await? else {
+        let Some(view) = ledger.get_request(request.id).await? else {
             continue;
         };
         for step in view.steps {

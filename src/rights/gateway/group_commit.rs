@@ -22,7 +22,7 @@ use tracing::{error, info};
 
 use super::metrics::Metrics;
 use crate::log_fields::Requests;
-use domicile_ledger::{Filed, LedgerError, SealedFiling};
+use domicile_ledger::{SubmitResult, LedgerError, EncryptedSubmission};
 
 /// Maximum number of queued submissions that share one transaction.
 pub const BATCH: usize = 256;
@@ -40,8 +40,8 @@ pub trait FilingLedger: Send + Sync {
     /// Stores all submissions in one transaction, and returns one result for each.
     fn file<'a>(
         &'a self,
-        sealed: &'a [SealedFiling],
-    ) -> BoxFuture<'a, Result<Vec<Filed>, LedgerError>>;
+        sealed: &'a [EncryptedSubmission],
+    ) -> BoxFuture<'a, Result<Vec<SubmitResult>, LedgerError>>;
 }
 
 /// The reason why a submission was not acknowledged.
@@ -58,9 +58,9 @@ pub enum FilingTrouble {
 }
 
 struct Item {
-    sealed: SealedFiling,
+    sealed: EncryptedSubmission,
     until: Instant,
-    answer: oneshot::Sender<Result<Filed, FilingTrouble>>,
+    answer: oneshot::Sender<Result<SubmitResult, FilingTrouble>>,
 }
 
 /// A handle for submitting requests to the batching tasks.
@@ -105,7 +105,7 @@ impl GroupCommit {
     }
 
     /// Queues one submission for the next batch, and waits for its result until `deadline`.
-    pub async fn file(&self, sealed: SealedFiling, until: Instant) -> Result<Filed, FilingTrouble> {
+    pub async fn file(&self, sealed: EncryptedSubmission, until: Instant) -> Result<SubmitResult, FilingTrouble> {
         let (answer, answered) = oneshot::channel();
         let item = Item {
             sealed,
@@ -123,9 +123,9 @@ impl GroupCommit {
     /// Stores the submissions atomically in a transaction of their own.
     pub async fn file_together(
         &self,
-        sealed: Vec<SealedFiling>,
+        sealed: Vec<EncryptedSubmission>,
         until: Instant,
-    ) -> Result<Vec<Filed>, FilingTrouble> {
+    ) -> Result<Vec<SubmitResult>, FilingTrouble> {
         let (ledger, metrics) = (self.ledger.clone(), self.metrics.clone());
         // Use a separate task, so that a client disconnect does not cancel a running transaction.
         let task = tokio::spawn(async move { persist(&*ledger, &metrics, &sealed, until).await });
@@ -194,9 +194,9 @@ async fn file_batches(
 async fn persist(
     ledger: &dyn FilingLedger,
     metrics: &Metrics,
-    sealed: &[SealedFiling],
+    sealed: &[EncryptedSubmission],
     until: Instant,
-) -> Result<Vec<Filed>, FilingTrouble> {
+) -> Result<Vec<SubmitResult>, FilingTrouble> {
     metrics.batch(sealed.len());
     let mut pause = PAUSE;
     loop {
@@ -209,8 +209,8 @@ async fn persist(
                 error!("the ledger returned the wrong number of results for a submission");
                 return Err(FilingTrouble::Away);
             }
-            Err(LedgerError::Full(what)) => return Err(FilingTrouble::Full(what)),
-            Err(LedgerError::Refused(state)) => {
+            Err(LedgerError::ResourceExhausted(what)) => return Err(FilingTrouble::Full(what)),
+            Err(LedgerError::Rejected(state)) => {
                 error!(%state, filings = sealed.len(), "the ledger rejected a submission transaction");
                 return Err(FilingTrouble::Refused);
             }
@@ -229,11 +229,11 @@ async fn persist(
 
 /// Logs the IDs of the newly created requests. Each line lists a batch of IDs, because there may be
 /// thousands per second.
-pub(super) fn log_new(sealed: &[SealedFiling], filed: &[Filed]) {
+pub(super) fn log_new(sealed: &[EncryptedSubmission], filed: &[SubmitResult]) {
     for (sealed, filed) in sealed.chunks(BATCH).zip(filed.chunks(BATCH)) {
         let all = sealed.iter().map(|sealed| sealed.id).zip(filed);
         let new =
-            all.filter(|(id, filed)| matches!(filed, Filed::New) || **filed == Filed::Same(*id));
+            all.filter(|(id, filed)| matches!(filed, SubmitResult::Created) || **filed == SubmitResult::Duplicate(*id));
         let new = Requests(new.map(|(id, _)| id));
         if !new.is_empty() {
             info!(request = %new, "request accepted");

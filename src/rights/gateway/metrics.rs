@@ -20,7 +20,7 @@ use super::answers::{RuleTally, Tally, TargetTally};
 use super::problem::ProblemKind;
 use super::validate::word;
 use domicile_api::rights_workflow::Regime;
-use domicile_ledger::model::{Channel, Filing};
+use domicile_ledger::model::{Channel, Submission};
 
 /// The `outcome` label of a submission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -406,7 +406,7 @@ pub struct Labels {
 impl Labels {
     /// Creates the labels. `governing` is the regime with the earliest deadline.
     #[must_use]
-    pub fn of(filing: &Filing, governing: Regime) -> Self {
+    pub fn of(filing: &Submission, governing: Regime) -> Self {
         let channel: Channel = filing.channel;
         Self {
             kind: word(filing.kind),

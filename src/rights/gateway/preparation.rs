@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use domicile_ledger::SealedFiling;
-use domicile_ledger::model::Filing;
+use domicile_ledger::EncryptedSubmission;
+use domicile_ledger::model::Submission;
 use domicile_ledger::sealing::Keyring;
 use domicile_ledger::workflow_file::Workflow;
 use domicile_rules::deadlines::{Clocks, clocks};
@@ -19,10 +19,10 @@ use super::validate::{self, Sent};
 
 /// A validated submission that is ready to be stored.
 pub struct Prepared {
-    pub filing: Filing,
+    pub filing: Submission,
     pub clocks: Clocks,
     /// The form of `submission` that the ledger stores.
-    pub sealed: SealedFiling,
+    pub sealed: EncryptedSubmission,
 }
 
 /// Scopes an idempotency key to its client, because different clients may choose the same key. A
@@ -53,7 +53,7 @@ pub fn prepare(
             e.to_string(),
         )])
     })?;
-    let sealed = keyring.seal(&filing, clocks.acknowledge_by, clocks.answer_by).map_err(|e| {
+    let sealed = keyring.encrypt_submission(&filing, clocks.acknowledge_by, clocks.answer_by).map_err(|e| {
         tracing::error!(error = %e, "failed to encrypt a submitted request");
         Problem::passing(
             ProblemKind::Internal,

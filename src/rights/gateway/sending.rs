@@ -18,7 +18,7 @@ use zeroize::Zeroizing;
 
 use super::archive::{ArchivePieces, Contents, write};
 use super::delivery::Delivery;
-use domicile_ledger::sealing::PieceKey;
+use domicile_ledger::sealing::ChunkKey;
 
 /// Output is buffered until it reaches this size.
 const CHUNK: usize = 64 << 10;
@@ -33,7 +33,7 @@ pub type FetchPieces =
 #[must_use]
 pub fn send(
     contents: Contents,
-    key: PieceKey,
+    key: ChunkKey,
     fetch: FetchPieces,
     place: OwnedSemaphorePermit,
 ) -> (Response, oneshot::Receiver<()>) {
@@ -139,7 +139,7 @@ impl Write for ToClient {
 struct FromLedger {
     fetch: FetchPieces,
     runtime: Handle,
-    key: PieceKey,
+    key: ChunkKey,
     /// Chunks that have been fetched but not yet read.
     ahead: VecDeque<(i32, Vec<u8>)>,
 }
@@ -156,7 +156,7 @@ impl ArchivePieces for FromLedger {
         let (_, sealed) = next
             .filter(|(next, _)| *next == number)
             .ok_or_else(|| io::Error::other("the export was deleted during the download"))?;
-        let opened = self.key.open(lane, number, &sealed);
+        let opened = self.key.decrypt(lane, number, &sealed);
         opened.map_err(|why| io::Error::other(why.to_string()))
     }
 }

@@ -19,7 +19,7 @@ use super::group_commit::FilingLedger;
 use domicile_api::names::rights::{Role, role};
 use domicile_ledger::sealing::Keyring;
 use domicile_ledger::workflow_file::{self, Target, Workflow};
-use domicile_ledger::{Filed, Ledger, LedgerError, SealedFiling, Waker};
+use domicile_ledger::{SubmitResult, Ledger, LedgerError, EncryptedSubmission, WorkNotifier};
 use domicile_shared::postgres::Database;
 
 const LOOK: Duration = Duration::from_secs(5);
@@ -40,7 +40,7 @@ pub struct Places {
 #[derive(Clone)]
 struct Reach {
     ledger: Ledger,
-    waker: Arc<Waker>,
+    waker: Arc<WorkNotifier>,
 }
 
 /// A cloneable handle to the gateway's current settings.
@@ -63,7 +63,7 @@ impl GatewaySettings {
     pub fn follow(places: Places) -> anyhow::Result<Self> {
         let first = workflow_file::read(&places.config)?;
         check(&first)?;
-        let keyring = Keyring::read(&places.keys).with_context(|| {
+        let keyring = Keyring::load(&places.keys).with_context(|| {
             format!(
                 "failed to load the encryption keys from {}",
                 places.keys.display()
@@ -121,21 +121,21 @@ impl GatewaySettings {
 
     /// Notifies the workers that steps are ready to be claimed.
     pub fn wake(&self) {
-        self.reach.borrow().waker.wake();
+        self.reach.borrow().waker.notify();
     }
 }
 
 impl FilingLedger for GatewaySettings {
     fn file<'a>(
         &'a self,
-        sealed: &'a [SealedFiling],
-    ) -> BoxFuture<'a, Result<Vec<Filed>, LedgerError>> {
+        sealed: &'a [EncryptedSubmission],
+    ) -> BoxFuture<'a, Result<Vec<SubmitResult>, LedgerError>> {
         async move {
             // Use the current targets, not those at encryption time, so that a target that was
             // added in between also gets a step.
             let (ledger, workflow) = (self.ledger(), self.workflow());
             let targets: &[Target] = &workflow.targets;
-            ledger.file(sealed, targets).await
+            ledger.submit(sealed, targets).await
         }
         .boxed()
     }
@@ -159,7 +159,7 @@ fn reach(places: &Places, workflow: &Workflow) -> anyhow::Result<Reach> {
     let database: &Database = &workflow.ledger;
     let tls: &Path = &places.tls;
     let ledger = Ledger::new(database, &user, tls, places.connections, "domicile gateway")?;
-    let waker = Arc::new(ledger.waker());
+    let waker = Arc::new(ledger.work_notifier());
     Ok(Reach { ledger, waker })
 }
 

@@ -18,7 +18,7 @@ use uuid::Uuid;
 use super::problem::{Fault, ProblemKind};
 use super::strict_json::{Fields, item};
 use domicile_api::rights_workflow::{Regime, WhenNobody};
-use domicile_ledger::model::{Channel, Filing, Kind, Message};
+use domicile_ledger::model::{Channel, Submission, Kind, SubjectMessage};
 use domicile_ledger::workflow_file::Workflow;
 use domicile_rules::deadlines::needs_approval_allowed;
 use identifiers::{Values, identifiers};
@@ -143,7 +143,7 @@ pub fn check(
     workflow: &Workflow,
     now: Timestamp,
     id: Uuid,
-) -> Result<Filing, Vec<Fault>> {
+) -> Result<Submission, Vec<Fault>> {
     let mut faults = Vec::new();
     let Some(mut fields) = Fields::of(body, sent.pointer(), &mut faults) else {
         return Err(faults);
@@ -169,7 +169,7 @@ pub fn check(
     let message = message(&mut fields, &mut faults);
     fields.done(FIELDS, &mut faults);
     match (kind, identifiers, faults.is_empty()) {
-        (Some(kind), Some(identifiers), true) => Ok(Filing {
+        (Some(kind), Some(identifiers), true) => Ok(Submission {
             id,
             kind,
             regimes,
@@ -178,7 +178,7 @@ pub fn check(
             received_at: received_at.unwrap_or(now),
             needs_approval,
             idempotency_key: None,
-            reviewed: reviewed(workflow, channel, sent),
+            review_if_no_match: reviewed(workflow, channel, sent),
             message,
         }),
         _ => Err(faults),
@@ -297,7 +297,7 @@ fn received(fields: &mut Fields, now: Timestamp, faults: &mut Vec<Fault>) -> Opt
     None
 }
 
-fn message(fields: &mut Fields, faults: &mut Vec<Fault>) -> Option<Message> {
+fn message(fields: &mut Fields, faults: &mut Vec<Fault>) -> Option<SubjectMessage> {
     let text = fields.string("message", faults)?;
     // A web form may send an empty message.
     let text = text.trim();
@@ -309,7 +309,7 @@ fn message(fields: &mut Fields, faults: &mut Vec<Fault>) -> Option<Message> {
             format!("the message must have at most {MESSAGE_MAX} characters, and no control characters other than line breaks and tabs"),
         ));
     }
-    (!text.is_empty()).then(|| Message(text.to_owned()))
+    (!text.is_empty()).then(|| SubjectMessage(text.to_owned()))
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use super::metrics::OfTarget;
 use super::proof::{last_erasure, unanswered};
 use super::step_outcome::{ProbeResult, scope};
 use crate::log_fields::Requests;
-use domicile_connectors::{Answer, Connector, Failure, Presence, Reason, Subject};
+use domicile_connectors::{Answer, Connector, TargetError, Presence, FailureReason, Subject};
 use domicile_ledger::model::{Evidence, Identifiers};
 
 /// A backstop for connectors that fail to enforce their own timeouts. When it expires, the target
@@ -50,7 +50,7 @@ pub struct BatchOutcome {
     /// What the batch shows about the target, or `None` if it stopped before any call completed.
     pub finding: Option<TargetHealth>,
     /// The most recent failure of a whole call.
-    pub failure: Option<Failure>,
+    pub failure: Option<TargetError>,
     /// Whether any call failed as a whole.
     pub any_failed: bool,
     /// Whether the lease expired during the batch.
@@ -62,7 +62,7 @@ impl BatchOutcome {
     #[must_use]
     pub fn fault(&self) -> BreakerFault {
         match &self.failure {
-            Some(failure) if failure.reason == Reason::Credentials => BreakerFault::Credentials,
+            Some(failure) if failure.reason == FailureReason::Credentials => BreakerFault::Credentials,
             _ => BreakerFault::Other,
         }
     }
@@ -156,7 +156,7 @@ struct Batch<'a> {
     metrics: OfTarget<'a>,
     seen: Vec<Option<ProbeResult>>,
     /// For each step, the error of the last failed call that included it.
-    failures: Vec<Option<Failure>>,
+    failures: Vec<Option<TargetError>>,
     unproven: Vec<Vec<Evidence>>,
     /// The erasure evidence of the current call. If the call fails, this is the only record that
     /// the subject had data.
@@ -166,7 +166,7 @@ struct Batch<'a> {
 impl<'a> Batch<'a> {
     /// Executes one part of the batch. The outer error means that the lease expired, and the inner
     /// error that the call failed as a whole.
-    async fn call(&mut self, indices: &[usize]) -> Result<Result<Call, Failure>, LeaseEnded> {
+    async fn call(&mut self, indices: &[usize]) -> Result<Result<Call, TargetError>, LeaseEnded> {
         let called = self.call_each(indices).await;
         let erased = std::mem::take(&mut self.erased);
         if !matches!(called, Ok(Ok(_))) {
@@ -179,7 +179,7 @@ impl<'a> Batch<'a> {
 
     /// Probes the settling steps. Then erases the other steps and those whose data reappeared, and
     /// probes them.
-    async fn call_each(&mut self, indices: &[usize]) -> Result<Result<Call, Failure>, LeaseEnded> {
+    async fn call_each(&mut self, indices: &[usize]) -> Result<Result<Call, TargetError>, LeaseEnded> {
         let settling = |i: &usize| self.people.get(*i).is_some_and(|p| p.settling);
         let (second, mut rest): (Vec<usize>, Vec<usize>) =
             indices.iter().partition(|i| settling(i));
@@ -263,7 +263,7 @@ impl<'a> Batch<'a> {
                         if last {
                             let words = "the data subject's data is still present after two erasures; check whether an application is \
                                  writing it back";
-                            answers.fail(i, Failure::new(Reason::StillThere, words));
+                            answers.fail(i, TargetError::new(FailureReason::StillThere, words));
                         } else {
                             rest.push(i);
                         }
@@ -310,7 +310,7 @@ impl<'a> Batch<'a> {
     }
 
     /// Logs a failure that is attributed to the step rather than to the target.
-    fn step_failed(&self, i: usize, why: Failure) -> ProbeResult {
+    fn step_failed(&self, i: usize, why: TargetError) -> ProbeResult {
         let request = self.requests(&[i]).to_string();
         warn!(request, reason = why.reason.as_str(), detail = %why.detail, "step failed");
         ProbeResult::Failed(why)
@@ -329,7 +329,7 @@ impl<'a> Batch<'a> {
     async fn erase(
         &mut self,
         indices: &[usize],
-    ) -> Result<Result<Answer<Evidence>, Failure>, LeaseEnded> {
+    ) -> Result<Result<Answer<Evidence>, TargetError>, LeaseEnded> {
         let subjects = self.subjects(indices);
         let mut begun = false;
         let call = async {
@@ -343,10 +343,10 @@ impl<'a> Batch<'a> {
         for (nth, i) in indices.iter().enumerate() {
             let lost = match &answer {
                 Err(LeaseEnded) => begun,
-                Ok(Err(failure)) => failure.perhaps_done,
+                Ok(Err(failure)) => failure.maybe_applied,
                 Ok(Ok(each)) => {
                     let failure = each.get(nth).and_then(|one| one.as_ref().err());
-                    failure.is_some_and(|failure| failure.perhaps_done)
+                    failure.is_some_and(|failure| failure.maybe_applied)
                 }
             };
             if lost {
@@ -360,7 +360,7 @@ impl<'a> Batch<'a> {
         &self,
         indices: &[usize],
         erased: &[Evidence],
-    ) -> Result<Result<Answer<Presence>, Failure>, LeaseEnded> {
+    ) -> Result<Result<Answer<Presence>, TargetError>, LeaseEnded> {
         let subjects = self.subjects(indices);
         let call = tokio::time::timeout(CALL, self.connector.probe(&subjects, erased));
         let answer = whole(while_held(self.lease, call).await?, indices.len());
@@ -384,7 +384,7 @@ impl<'a> Batch<'a> {
         }
     }
 
-    fn blame(&mut self, i: usize, failure: Failure) {
+    fn blame(&mut self, i: usize, failure: TargetError) {
         if let Some(place) = self.failures.get_mut(i) {
             *place = Some(failure);
         }
@@ -400,15 +400,15 @@ impl<'a> Batch<'a> {
         if let Some(failure) = &failure {
             self.metrics.error(failure.reason);
         }
-        let unheard = |reason| Failure::new(reason, "the target did not respond");
+        let unheard = |reason| TargetError::new(reason, "the target did not respond");
         let seen = match fate {
             Fate::Answered => return,
             Fate::Untouched => ProbeResult::Untouched,
             Fate::Tried => {
-                ProbeResult::Tried(failure.unwrap_or_else(|| unheard(Reason::Unreachable)))
+                ProbeResult::Tried(failure.unwrap_or_else(|| unheard(FailureReason::Unreachable)))
             }
             Fate::Guilty => {
-                self.step_failed(i, failure.unwrap_or_else(|| unheard(Reason::Protocol)))
+                self.step_failed(i, failure.unwrap_or_else(|| unheard(FailureReason::Protocol)))
             }
         };
         if let Some(place) = self.seen.get_mut(i) {
@@ -420,15 +420,15 @@ impl<'a> Batch<'a> {
 /// Converts a timeout, or a response without exactly one result per subject, to a failure of the
 /// whole call.
 fn whole<T>(
-    answer: Result<Result<Answer<T>, Failure>, tokio::time::error::Elapsed>,
+    answer: Result<Result<Answer<T>, TargetError>, tokio::time::error::Elapsed>,
     people: usize,
-) -> Result<Answer<T>, Failure> {
+) -> Result<Answer<T>, TargetError> {
     let Ok(answer) = answer else {
         let words = format!(
             "timed out after {}s waiting for the target to respond",
             CALL.as_secs()
         );
-        return Err(Failure::new(Reason::Unreachable, words).perhaps_done());
+        return Err(TargetError::new(FailureReason::Unreachable, words).mark_maybe_applied());
     };
     let answer = answer?;
     if answer.len() == people {
@@ -438,7 +438,7 @@ fn whole<T>(
             "the connector returned {} results for {people} data subjects",
             answer.len()
         );
-        Err(Failure::new(Reason::Protocol, words).perhaps_done())
+        Err(TargetError::new(FailureReason::Protocol, words).mark_maybe_applied())
     }
 }
 
@@ -447,7 +447,7 @@ enum Call {
     /// At least one subject succeeded.
     Answered,
     /// Every subject failed individually.
-    EachFailed(Failure),
+    EachFailed(TargetError),
     /// No subject reached the target.
     ForNobody,
 }
@@ -455,23 +455,23 @@ enum Call {
 /// Returns whether the erasure must be repeated before a probe can verify it. The probe reached a
 /// different server process than the erasure did, and that process may have started from older
 /// data. Retrying only the probe would block the step forever.
-fn proves_nothing(failure: &Failure) -> bool {
-    failure.reason == Reason::Protocol
+fn proves_nothing(failure: &TargetError) -> bool {
+    failure.reason == FailureReason::Protocol
 }
 
 /// Returns whether the request itself causes the failure, regardless of the target's health.
-fn of_person(failure: &Failure) -> bool {
-    failure.reason == Reason::Identifier
+fn of_person(failure: &TargetError) -> bool {
+    failure.reason == FailureReason::Identifier
 }
 
 /// The per-subject results of one call, with each subject's index in the batch.
 #[derive(Default)]
 struct Answers {
-    all: Vec<(usize, Result<ProbeResult, Failure>)>,
+    all: Vec<(usize, Result<ProbeResult, TargetError>)>,
 }
 
 impl Answers {
-    fn take(&mut self, i: usize, erased: Option<Evidence>, presence: Result<Presence, Failure>) {
+    fn take(&mut self, i: usize, erased: Option<Evidence>, presence: Result<Presence, TargetError>) {
         match presence {
             Ok(Presence::Absent { evidence, bounded }) => {
                 let seen = ProbeResult::Gone {
@@ -494,8 +494,8 @@ impl Answers {
             Ok(Presence::StillThere) => {
                 self.fail(
                     i,
-                    Failure::new(
-                        Reason::StillThere,
+                    TargetError::new(
+                        FailureReason::StillThere,
                         "the data subject's data reappeared after it was erased",
                     ),
                 );
@@ -504,7 +504,7 @@ impl Answers {
         }
     }
 
-    fn fail(&mut self, i: usize, failure: Failure) {
+    fn fail(&mut self, i: usize, failure: TargetError) {
         self.all.push((i, Err(failure)));
     }
 
@@ -526,12 +526,12 @@ impl Answers {
 
     /// Returns a failure if all `subject_count` subjects failed for a reason that only the target
     /// can cause.
-    fn away(&self, people: usize) -> Option<Failure> {
+    fn away(&self, people: usize) -> Option<TargetError> {
         let mut failures = self
             .all
             .iter()
             .filter_map(|(_, answer)| answer.as_ref().err());
-        let targets = |f: &&Failure| scope(f.reason) == Scope::Target;
+        let targets = |f: &&TargetError| scope(f.reason) == Scope::Target;
         (failures.clone().filter(targets).count() == people && people > 0)
             .then(|| failures.next().cloned())
             .flatten()

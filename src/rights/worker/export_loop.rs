@@ -24,11 +24,11 @@ use super::rules::{Looked, first_look};
 use super::step_outcome::{StepOutcome, database_time};
 use super::wakeups::Wakeups;
 use crate::log_fields::batch_span;
-use domicile_connectors::{Connector, Failure, Reason, Subject};
-use domicile_ledger::model::{Kind, Outcome};
+use domicile_connectors::{Connector, TargetError, FailureReason, Subject};
+use domicile_ledger::model::{Kind, FinalOutcome};
 use domicile_ledger::sealing::Keyring;
 use domicile_ledger::workflow_file::Target;
-use domicile_ledger::{Claimed, Ledger, LedgerError};
+use domicile_ledger::{ClaimedStep, Ledger, LedgerError};
 
 /// Minimum interval after an empty claim, regardless of notifications. Most notifications are for
 /// erasure requests.
@@ -48,7 +48,8 @@ pub struct ExportLoop {
     /// Limits concurrent chunk writes to the ledger across all export loops.
     pub room: Arc<Semaphore>,
     pub connector: Box<dyn Connector>,
-    /// The [digest](Target::rules) of the target's rules, which is recorded with each export.
+    /// The [digest](Target::rules_digest) of the target's rules, which is recorded with each
+    /// export.
     pub rules: Arc<str>,
     pub keys: Keyring,
     pub metrics: Arc<Metrics>,
@@ -62,11 +63,11 @@ enum Trouble {
     /// The step's lease was lost, so the export must restart. This does not count as a failure.
     Lost,
     /// The target or the request caused a failure.
-    Failed(Failure),
+    Failed(TargetError),
 }
 
-impl From<Failure> for Trouble {
-    fn from(failure: Failure) -> Self {
+impl From<TargetError> for Trouble {
+    fn from(failure: TargetError) -> Self {
         Self::Failed(failure)
     }
 }
@@ -124,7 +125,7 @@ impl ExportLoop {
     }
 
     /// Exports one data subject while renewing the lease, and records the result in the ledger.
-    async fn carry_out(&self, step: Claimed, sent: Moment, pace: &mut Pace) {
+    async fn carry_out(&self, step: ClaimedStep, sent: Moment, pace: &mut Pace) {
         let metrics = self.metrics.of(&self.target, &self.region);
         metrics.claimed(1);
         let lease = Lease::new(sent);
@@ -142,7 +143,7 @@ impl ExportLoop {
                 info!("export completed");
                 metrics.task(took, "exported");
                 pace.took(1, took);
-                pace.ended(step.filed_at, claimed_at(&step));
+                pace.ended(step.submitted_at, claimed_at(&step));
                 return;
             }
             // Release the step, in case this worker still holds it in the ledger.
@@ -159,8 +160,8 @@ impl ExportLoop {
         };
         let pause = match &outcome {
             // One failed login for each waiting request could lock the account.
-            StepOutcome::Retry(why) if why.reason == Reason::Credentials => PROBE_CREDENTIALS,
-            StepOutcome::Retry(why) if why.reason.is_of_target() => PROBE_UNREACHABLE,
+            StepOutcome::Retry(why) if why.reason == FailureReason::Credentials => PROBE_CREDENTIALS,
+            StepOutcome::Retry(why) if why.reason.is_target_wide() => PROBE_UNREACHABLE,
             _ => Duration::ZERO,
         };
         let now = database_time(claimed_at(&step), took);
@@ -169,11 +170,11 @@ impl ExportLoop {
         self.sleep(pause).await;
     }
 
-    async fn export(&self, step: &Claimed, metrics: OfTarget<'_>) -> Result<(), Trouble> {
+    async fn export(&self, step: &ClaimedStep, metrics: OfTarget<'_>) -> Result<(), Trouble> {
         let identifiers = open_request(&self.keys, step, Kind::Access)?;
         let key = self
             .keys
-            .piece_key(step.step.request, step.key_epoch, &step.wrapped_key)
+            .chunk_key(step.step.request, step.key_epoch, &step.wrapped_key)
             .map_err(|why| unreadable(step, &why))?;
         let mut writer = PieceWriter::new(&self.ledger, &self.room, step, key);
         let subject = Subject {
@@ -183,7 +184,7 @@ impl ExportLoop {
             tokio::time::timeout(CALL, self.connector.export(subject, &mut writer)).await;
         let exported = exported.unwrap_or_else(|_| {
             let words = "the export timed out after 1 hour";
-            Err(Failure::new(Reason::Timeout, words))
+            Err(TargetError::new(FailureReason::Timeout, words))
         });
         let ended = match exported {
             Ok(evidence) => writer.end().await.map(|pieces| (pieces, evidence)),
@@ -197,27 +198,27 @@ impl ExportLoop {
         if evidence.0.is_empty() {
             let words =
                 "the connector returned no evidence for the export; this is a bug in Domicile";
-            return Err(Trouble::Failed(Failure::new(Reason::Protocol, words)));
+            return Err(Trouble::Failed(TargetError::new(FailureReason::Protocol, words)));
         }
         loop {
             let told = self
                 .ledger
-                .deliver(step.step, step.lease, pieces, &evidence, &self.rules);
+                .complete_export(step.step, step.lease, pieces, &evidence, &self.rules);
             match told.await {
                 Ok(true) => {
-                    metrics.ended(&Outcome::Exported, evidence.found());
+                    metrics.ended(&FinalOutcome::Exported, evidence.found());
                     return Ok(());
                 }
                 Ok(false) => {
                     metrics.outdated(1);
                     return Err(Trouble::Lost);
                 }
-                Err(LedgerError::Refused(code)) => {
+                Err(LedgerError::Rejected(code)) => {
                     metrics.ledger_error("deliver");
                     let words = format!(
                         "failed to record the completed export: the ledger returned error {code}"
                     );
-                    return Err(Trouble::Failed(Failure::new(Reason::Refused, words)));
+                    return Err(Trouble::Failed(TargetError::new(FailureReason::Refused, words)));
                 }
                 // Retry until the lease expires, which cancels this future.
                 Err(error) => {

@@ -1,7 +1,7 @@
 //! Defines the worker's metrics and encodes them as OpenMetrics text.
 //!
 //! No label identifies a data subject or a request. Label values are target names, target types,
-//! the worker's region, [`Reason`] codes and outcomes.
+//! the worker's region, [`FailureReason`] codes and outcomes.
 
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
 
 use super::breaker::BreakerState;
-use domicile_connectors::Reason;
-use domicile_ledger::model::Outcome;
+use domicile_connectors::FailureReason;
+use domicile_ledger::model::FinalOutcome;
 use domicile_ledger::workflow_file::Target;
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
@@ -271,7 +271,7 @@ impl OfTarget<'_> {
             .observe(took.as_secs_f64());
     }
 
-    pub fn error(&self, reason: Reason) {
+    pub fn error(&self, reason: FailureReason) {
         let labels = self.task_labels(reason.as_str());
         self.all.errors.get_or_create(&labels).inc();
     }
@@ -290,15 +290,15 @@ impl OfTarget<'_> {
 
     /// Counts a completed step. `found` is whether the target had data on the subject, if that is
     /// known.
-    pub fn ended(&self, outcome: &Outcome, found: Option<bool>) {
+    pub fn ended(&self, outcome: &FinalOutcome, found: Option<bool>) {
         let labels = EndLabels {
             sink: self.target.name.clone(),
             outcome: match outcome {
-                Outcome::Absent => "absent",
-                Outcome::Bounded { .. } => "bounded",
-                Outcome::Excepted { .. } => "excepted",
-                Outcome::Retired => "retired",
-                Outcome::Exported => "exported",
+                FinalOutcome::Absent => "absent",
+                FinalOutcome::Bounded { .. } => "bounded",
+                FinalOutcome::Excepted { .. } => "excepted",
+                FinalOutcome::Retired => "retired",
+                FinalOutcome::Exported => "exported",
             },
             found: match found {
                 Some(true) => "true",
@@ -371,9 +371,9 @@ mod tests {
         m.begin(Some(Duration::from_secs(172_800)));
         m.claimed(3);
         m.task(Duration::from_millis(5), "answered");
-        m.error(Reason::Locked);
+        m.error(FailureReason::Locked);
         m.absent_after(Duration::from_millis(20));
-        m.ended(&Outcome::Absent, Some(false));
+        m.ended(&FinalOutcome::Absent, Some(false));
         m.probe_failed();
         m.resurrected();
         m.lease_lost();

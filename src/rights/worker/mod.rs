@@ -229,7 +229,7 @@ impl Worker {
         let keys = match self.keys.get() {
             Some(keys) => keys.clone(),
             None => {
-                let keys = Keyring::read(&self.args.keys)?;
+                let keys = Keyring::load(&self.args.keys)?;
                 self.keys.get_or_init(|| keys).clone()
             }
         };
@@ -314,7 +314,7 @@ impl Worker {
         )?;
         let stop = CancellationToken::new();
         let (sender, wakeups) = wakeups::channel();
-        tasks.spawn(sender.pass_on(ledger.listener(), stop.clone()));
+        tasks.spawn(sender.pass_on(ledger.work_listener(), stop.clone()));
         let (announced, hears) = watch::channel(workflow.clone());
         tasks.spawn(upkeep::keep_up(
             ledger.clone(),
@@ -359,7 +359,7 @@ impl Worker {
             .insert(target.name.clone(), (target.clone(), stop.clone()));
         TargetLoop {
             credentials: self.args.targets.join(&target.name),
-            rules: target.rules().into(),
+            rules: target.rules_digest().into(),
             revised: active.workflow.revision > 0,
             looked: watch::channel(false).0,
             target,

@@ -3,14 +3,14 @@
 
 use tracing::warn;
 
-use domicile_connectors::{Failure, Reason};
-use domicile_ledger::Claimed;
+use domicile_connectors::{TargetError, FailureReason};
+use domicile_ledger::ClaimedStep;
 use domicile_ledger::model::{Identifiers, Kind};
-use domicile_ledger::sealing::{Keyring, SecrecyError};
+use domicile_ledger::sealing::{Keyring, CryptoError};
 
 /// Returns the identifiers of the step's data subject. Fails if the request is not of
 /// `expected_kind` or cannot be decrypted.
-pub fn open_request(keys: &Keyring, step: &Claimed, wanted: Kind) -> Result<Identifiers, Failure> {
+pub fn open_request(keys: &Keyring, step: &ClaimedStep, wanted: Kind) -> Result<Identifiers, TargetError> {
     // Defense in depth: the ledger only assigns steps of the requested kind, but a bug there must
     // never erase a subject who asked for something else.
     if step.kind != wanted {
@@ -20,25 +20,25 @@ pub fn open_request(keys: &Keyring, step: &Claimed, wanted: Kind) -> Result<Iden
             step.kind
         );
         warn!(request = %step.step.request, detail = %words, "skipping a step of the wrong request kind");
-        return Err(Failure::new(Reason::Refused, words));
+        return Err(TargetError::new(FailureReason::Refused, words));
     }
-    let opened = keys.open(
+    let opened = keys.decrypt_identifiers(
         step.step.request,
         step.key_epoch,
         &step.wrapped_key,
-        &step.sealed,
+        &step.ciphertext,
     );
     opened.map_err(|why| unreadable(step, &why))
 }
 
 /// Logs a decryption error and converts it to a step failure. Without its key, a request can never
 /// be executed, so an administrator must be alerted.
-pub fn unreadable(step: &Claimed, why: &SecrecyError) -> Failure {
+pub fn unreadable(step: &ClaimedStep, why: &CryptoError) -> TargetError {
     warn!(request = %step.step.request, error = %why, "failed to read the request's identifiers");
     let words = format!("failed to read the request's identifiers: {why}");
     // Not `Identifier`: `gateway.supersede` permanently cancels steps that failed for that reason,
     // but a missing key may be restored.
-    Failure::new(Reason::Refused, words)
+    TargetError::new(FailureReason::Refused, words)
 }
 
 #[cfg(test)]
@@ -49,25 +49,25 @@ mod tests {
     use uuid::Uuid;
 
     /// Returns a step whose request was encrypted on `day` with a key that does not exist.
-    fn sealed_on(day: &str) -> Claimed {
-        Claimed {
+    fn sealed_on(day: &str) -> ClaimedStep {
+        ClaimedStep {
             step: StepId {
                 request: Uuid::nil(),
-                lane: 1,
+                queue: 1,
             },
             lease: Lease(Uuid::nil()),
             leased_until: Timestamp::MAX,
             kind: Kind::Deletion,
             received_at: Timestamp::MIN,
-            filed_at: Timestamp::MIN,
+            submitted_at: Timestamp::MIN,
             deadline: Timestamp::MAX,
             attempts: 1,
             failures: 0,
             settling: false,
-            erasure: None,
+            prior_evidence: None,
             key_epoch: day.parse().unwrap(),
             wrapped_key: vec![1; 61],
-            sealed: vec![1; 93],
+            ciphertext: vec![1; 93],
         }
     }
 
@@ -76,9 +76,9 @@ mod tests {
     fn who_asks_for_something_else_is_not_given_to_an_eraser() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("hash"), [7; 32]).unwrap();
-        let keys = Keyring::read(dir.path()).unwrap();
+        let keys = Keyring::load(dir.path()).unwrap();
         for kind in [Kind::Access, Kind::Correction, Kind::OptOut] {
-            let step = Claimed {
+            let step = ClaimedStep {
                 kind,
                 ..sealed_on("2026-11-29")
             };
@@ -103,7 +103,7 @@ mod tests {
         for name in ["hash", "epoch-2026-11-29"] {
             std::fs::write(dir.path().join(name), [7; 32]).unwrap();
         }
-        let keys = Keyring::read(dir.path()).unwrap();
+        let keys = Keyring::load(dir.path()).unwrap();
         for (day, why) in [
             (
                 "2026-11-28",
@@ -112,7 +112,7 @@ mod tests {
             ("2026-11-29", "failed to decrypt the request data"),
         ] {
             let failure = open_request(&keys, &sealed_on(day), Kind::Deletion).unwrap_err();
-            assert_eq!(failure.reason, Reason::Refused, "{failure}");
+            assert_eq!(failure.reason, FailureReason::Refused, "{failure}");
             assert!(failure.detail.contains(why), "{failure}");
         }
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 
 use super::clock::Moment;
-use domicile_ledger::Spent;
+use domicile_ledger::BatchStats;
 
 /// Minimum interval between reports. It is short, so that the cost of a burst is known while the
 /// burst lasts.
@@ -20,7 +20,7 @@ const FRESH: Duration = Duration::from_secs(60);
 /// The batch statistics accumulated since the last report.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Pace {
-    spent: Spent,
+    spent: BatchStats,
     told_at: Option<Moment>,
 }
 
@@ -44,7 +44,7 @@ impl Pace {
     }
 
     /// Returns and resets the statistics, if there are any and a report is due.
-    pub fn take(&mut self, now: Moment) -> Option<Spent> {
+    pub fn take(&mut self, now: Moment) -> Option<BatchStats> {
         let early = self.told_at.is_some_and(|at| now.since(at) < EVERY);
         if early || self.spent.weight == 0.0 {
             return None;

@@ -12,9 +12,9 @@ use tokio::sync::Semaphore;
 
 use super::backoff;
 use crate::pieces::{self, PIECE, RECORD, Tag};
-use domicile_connectors::{ExportWriter, Failure, Reason};
-use domicile_ledger::sealing::PieceKey;
-use domicile_ledger::{Claimed, Kept, Ledger, LedgerError};
+use domicile_connectors::{ExportWriter, TargetError, FailureReason};
+use domicile_ledger::sealing::ChunkKey;
+use domicile_ledger::{ClaimedStep, StoreChunkResult, Ledger, LedgerError};
 
 /// Maximum number of files per target. The gateway keeps the list of files in memory when it builds
 /// the archive.
@@ -27,8 +27,8 @@ pub struct PieceWriter<'a> {
     ledger: &'a Ledger,
     /// Limits concurrent chunk writes, so that ledger connections remain available for erasures.
     room: &'a Semaphore,
-    step: &'a Claimed,
-    key: PieceKey,
+    step: &'a ClaimedStep,
+    key: ChunkKey,
     /// Encoded frames that have not been stored yet.
     stream: Vec<u8>,
     number: i32,
@@ -39,7 +39,7 @@ pub struct PieceWriter<'a> {
 
 impl<'a> PieceWriter<'a> {
     #[must_use]
-    pub fn new(ledger: &'a Ledger, room: &'a Semaphore, step: &'a Claimed, key: PieceKey) -> Self {
+    pub fn new(ledger: &'a Ledger, room: &'a Semaphore, step: &'a ClaimedStep, key: ChunkKey) -> Self {
         Self {
             ledger,
             room,
@@ -62,14 +62,14 @@ impl<'a> PieceWriter<'a> {
 
     /// Stores the remaining data and returns the number of chunks. Always stores at least one
     /// chunk, which replaces any chunks from an earlier attempt.
-    pub async fn end(&mut self) -> Result<i32, Failure> {
+    pub async fn end(&mut self) -> Result<i32, TargetError> {
         if self.number == 0 || !self.stream.is_empty() {
             self.keep(self.stream.len()).await?;
         }
         Ok(self.number)
     }
 
-    async fn frame(&mut self, tag: Tag, content: &[u8]) -> Result<(), Failure> {
+    async fn frame(&mut self, tag: Tag, content: &[u8]) -> Result<(), TargetError> {
         pieces::write(&mut self.stream, tag, content);
         while self.stream.len() >= PIECE {
             self.keep(PIECE).await?;
@@ -79,29 +79,29 @@ impl<'a> PieceWriter<'a> {
 
     /// Encrypts the first `len` buffered bytes and stores them as the next chunk. Retries while the
     /// ledger is unavailable, until lease expiry cancels the future.
-    async fn keep(&mut self, bytes: usize) -> Result<(), Failure> {
+    async fn keep(&mut self, bytes: usize) -> Result<(), TargetError> {
         let piece = self.stream.get(..bytes).unwrap_or_default();
         let (step, number) = (self.step.step, self.number);
-        let sealed = self.key.seal(step.lane, number, piece);
-        let sealed = sealed.map_err(|why| Failure::new(Reason::Refused, why.to_string()))?;
+        let sealed = self.key.encrypt(step.queue, number, piece);
+        let sealed = sealed.map_err(|why| TargetError::new(FailureReason::Refused, why.to_string()))?;
         loop {
             let kept = {
                 let _place = self.room.acquire().await;
-                let keeping = self.ledger.keep(step, self.step.lease, number, &sealed);
+                let keeping = self.ledger.store_chunk(step, self.step.lease, number, &sealed);
                 keeping.await
             };
             match kept {
-                Ok(Kept::Yes) => break,
-                Ok(Kept::Lost) => {
+                Ok(StoreChunkResult::Stored) => break,
+                Ok(StoreChunkResult::LeaseLost) => {
                     self.lost = true;
                     let words =
                         "the worker lost its lease on the export step; the export will restart";
-                    return Err(Failure::new(Reason::Protocol, words));
+                    return Err(TargetError::new(FailureReason::Protocol, words));
                 }
-                Ok(Kept::Full) => {
+                Ok(StoreChunkResult::TooLarge) => {
                     let words = "the export exceeds the limit of 1 GiB per request across all targets: fulfill the access request \
                          manually, then withdraw it in Domicile";
-                    return Err(Failure::new(Reason::Refused, words));
+                    return Err(TargetError::new(FailureReason::Refused, words));
                 }
                 Err(LedgerError::Unavailable(_)) => {
                     let pause = backoff::pick(AGAIN, &mut rand::rng());
@@ -109,7 +109,7 @@ impl<'a> PieceWriter<'a> {
                 }
                 Err(error) => {
                     let words = format!("failed to store the exported data in the ledger: {error}");
-                    return Err(Failure::new(Reason::Refused, words));
+                    return Err(TargetError::new(FailureReason::Refused, words));
                 }
             }
         }
@@ -118,20 +118,20 @@ impl<'a> PieceWriter<'a> {
         Ok(())
     }
 
-    async fn begin_file(&mut self, name: &str) -> Result<(), Failure> {
+    async fn begin_file(&mut self, name: &str) -> Result<(), TargetError> {
         self.files += 1;
         if self.files > FILES {
             let words = format!(
                 "the target has more than {FILES} files for this data subject, which exceeds the export limit: fulfill the access \
                  request manually, then withdraw it in Domicile"
             );
-            return Err(Failure::new(Reason::Refused, words));
+            return Err(TargetError::new(FailureReason::Refused, words));
         }
         self.collection = None;
         self.frame(Tag::File, name.as_bytes()).await
     }
 
-    async fn more_bytes(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+    async fn more_bytes(&mut self, bytes: &[u8]) -> Result<(), TargetError> {
         for some in bytes.chunks(PIECE) {
             self.frame(Tag::Bytes, some).await?;
         }
@@ -144,7 +144,7 @@ impl ExportWriter for PieceWriter<'_> {
         &'a mut self,
         collection: &'a str,
         record: &'a Value,
-    ) -> BoxFuture<'a, Result<(), Failure>> {
+    ) -> BoxFuture<'a, Result<(), TargetError>> {
         async move {
             let json = record.to_string();
             if json.len() > RECORD {
@@ -160,11 +160,11 @@ impl ExportWriter for PieceWriter<'_> {
         .boxed()
     }
 
-    fn file<'a>(&'a mut self, name: &'a str) -> BoxFuture<'a, Result<(), Failure>> {
+    fn file<'a>(&'a mut self, name: &'a str) -> BoxFuture<'a, Result<(), TargetError>> {
         self.begin_file(name).boxed()
     }
 
-    fn bytes<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), Failure>> {
+    fn bytes<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), TargetError>> {
         self.more_bytes(bytes).boxed()
     }
 }

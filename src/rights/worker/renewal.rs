@@ -13,7 +13,7 @@ use super::backoff;
 use super::clock::Moment;
 use super::lease::{self, Lease};
 use super::metrics::OfTarget;
-use domicile_ledger::{Claimed, Ledger, StepId};
+use domicile_ledger::{ClaimedStep, Ledger, StepId};
 
 /// How long running work may continue after shutdown begins.
 pub const GRACE: Duration = Duration::from_secs(8);
@@ -22,7 +22,7 @@ pub const LEDGER_AGAIN: (Duration, Duration) =
     (Duration::from_millis(50), Duration::from_millis(500));
 
 /// Returns the ID and the lease token of each step.
-pub fn leases(steps: &[Claimed]) -> Vec<(StepId, domicile_ledger::Lease)> {
+pub fn leases(steps: &[ClaimedStep]) -> Vec<(StepId, domicile_ledger::Lease)> {
     steps.iter().map(|step| (step.step, step.lease)).collect()
 }
 
@@ -38,7 +38,7 @@ pub async fn keep(
     loop {
         tokio::time::sleep(pause).await;
         let sent = Moment::now();
-        match ledger.renew(held, lease::LENGTH).await {
+        match ledger.renew_leases(held, lease::LENGTH).await {
             Ok(kept) if kept.iter().all(|kept| *kept) => {
                 lease.renewed(sent);
                 pause = lease::RENEW;

@@ -16,9 +16,9 @@ use super::lease;
 use super::metrics::OfTarget;
 use super::step_outcome::{StepOutcome, database_time};
 use crate::log_fields::Requests;
-use domicile_connectors::Failure;
+use domicile_connectors::TargetError;
 use domicile_ledger::model::Evidence;
-use domicile_ledger::{Claimed, Finished, How, Ledger, LedgerError, Spent};
+use domicile_ledger::{ClaimedStep, FinishedStep, AttemptResult, Ledger, LedgerError, BatchStats};
 
 /// How long to retry while the ledger is unavailable. This exceeds the lease duration, because a
 /// result is accepted until another worker claims the step.
@@ -35,14 +35,14 @@ const ANOTHERS_TURN: (Duration, Duration) =
 #[derive(Debug)]
 pub struct EndedStep {
     /// The result to store in the ledger.
-    pub finished: Finished,
+    pub finished: FinishedStep,
     /// Set if this attempt first verified the data as absent. Holds the request's submission time
     /// and the step's claim time, both from the ledger's clock.
     pub filed: Option<(Timestamp, Timestamp)>,
 }
 
-impl Borrow<Finished> for EndedStep {
-    fn borrow(&self) -> &Finished {
+impl Borrow<FinishedStep> for EndedStep {
+    fn borrow(&self) -> &FinishedStep {
         &self.finished
     }
 }
@@ -59,43 +59,43 @@ pub struct Batch {
 /// is the evidence of erasures that no probe has verified yet.
 #[must_use]
 pub fn conclude(
-    step: &Claimed,
+    step: &ClaimedStep,
     now: Timestamp,
     outcome: StepOutcome,
     erased: Option<Evidence>,
 ) -> EndedStep {
     let absent =
         matches!(outcome, StepOutcome::Done(..) | StepOutcome::Settle(..)) && !step.settling;
-    let retry = |why: Failure, range| How::Retry {
+    let retry = |why: TargetError, range| AttemptResult::Retry {
         after: backoff::pick(range, &mut rand::rng()),
         reason: why.reason.as_str(),
         detail: why.detail,
     };
     let how = match outcome {
-        StepOutcome::Done(outcome, evidence) => How::Done(outcome, evidence),
-        StepOutcome::Settle(after, erasure) => How::Settle { after, erasure },
+        StepOutcome::Done(outcome, evidence) => AttemptResult::Done(outcome, evidence),
+        StepOutcome::Settle(after, erasure) => AttemptResult::Settle { after, erasure },
         StepOutcome::Retry(why) => {
             let left = Duration::try_from(step.deadline.duration_since(now)).unwrap_or_default();
             retry(why, backoff::range(step.failures.saturating_add(1), left))
         }
         StepOutcome::Later(why) => retry(why, ANOTHERS_TURN),
-        StepOutcome::Back => How::Release,
+        StepOutcome::Back => AttemptResult::Release,
     };
     EndedStep {
-        finished: Finished {
+        finished: FinishedStep {
             step: step.step,
             lease: step.lease,
-            how,
-            erased,
-            rules: None,
+            result: how,
+            unverified_evidence: erased,
+            rules_digest: None,
         },
-        filed: absent.then_some((step.filed_at, claimed_at(step))),
+        filed: absent.then_some((step.submitted_at, claimed_at(step))),
     }
 }
 
 /// Returns when the step was claimed, by the ledger's clock.
 #[must_use]
-pub fn claimed_at(step: &Claimed) -> Timestamp {
+pub fn claimed_at(step: &ClaimedStep) -> Timestamp {
     let claimed = step.leased_until.checked_sub(lease::LENGTH);
     claimed.unwrap_or(Timestamp::MIN)
 }
@@ -110,7 +110,7 @@ pub async fn finish(ledger: &Ledger, batch: Batch, metrics: OfTarget<'_>) {
         if part.is_empty() {
             continue;
         }
-        match ledger.finish(&part).await {
+        match ledger.finish_steps(&part).await {
             Ok(taken) => {
                 let outdated = taken.iter().filter(|taken| !**taken).count();
                 if outdated > 0 {
@@ -127,12 +127,12 @@ pub async fn finish(ledger: &Ledger, batch: Batch, metrics: OfTarget<'_>) {
                         let age = database_time(claimed, passed).duration_since(filed);
                         metrics.absent_after(Duration::try_from(age).unwrap_or_default());
                     }
-                    if let How::Done(outcome, evidence) = &one.finished.how {
+                    if let AttemptResult::Done(outcome, evidence) = &one.finished.result {
                         metrics.ended(outcome, evidence.found());
                     }
                 }
             }
-            Err(LedgerError::Refused(code)) if part.len() > 1 => {
+            Err(LedgerError::Rejected(code)) if part.len() > 1 => {
                 metrics.ledger_error("finish");
                 debug!(
                     code,
@@ -142,7 +142,7 @@ pub async fn finish(ledger: &Ledger, batch: Batch, metrics: OfTarget<'_>) {
                 parts.push(rest);
                 parts.push(part);
             }
-            Err(LedgerError::Refused(code)) => {
+            Err(LedgerError::Rejected(code)) => {
                 metrics.ledger_error("finish");
                 let request = Requests(part.iter().map(|one| one.finished.step.request));
                 error!(
@@ -166,32 +166,32 @@ pub async fn finish(ledger: &Ledger, batch: Batch, metrics: OfTarget<'_>) {
 
 /// Logs the results that the ledger accepted, with one line for each kind of result.
 fn log_ends(part: &[EndedStep], taken: &[bool]) {
-    let which = |went: fn(&How) -> bool| {
+    let which = |went: fn(&AttemptResult) -> bool| {
         let all = part.iter().zip(taken).filter(|(_, taken)| **taken);
         let all = all.map(|(one, _)| &one.finished);
         Requests(
-            all.filter(move |one| went(&one.how))
+            all.filter(move |one| went(&one.result))
                 .map(|one| one.step.request),
         )
     };
-    let done = which(|how| matches!(how, How::Done(..)));
+    let done = which(|how| matches!(how, AttemptResult::Done(..)));
     if !done.is_empty() {
         info!(request = %done, "step completed");
     }
-    let settling = which(|how| matches!(how, How::Settle { .. }));
+    let settling = which(|how| matches!(how, AttemptResult::Settle { .. }));
     if !settling.is_empty() {
         info!(request = %settling, "data verified as absent; a second verification is scheduled");
     }
-    let waiting = which(|how| matches!(how, How::Retry { .. } | How::Release));
+    let waiting = which(|how| matches!(how, AttemptResult::Retry { .. } | AttemptResult::Release));
     if !waiting.is_empty() {
         debug!(request = %waiting, "step not completed; it will be retried");
     }
 }
 
 /// Records batch statistics in the ledger, if there are any.
-pub async fn tell_pace(ledger: &Ledger, target: &str, region: &str, spent: Option<Spent>) {
+pub async fn tell_pace(ledger: &Ledger, target: &str, region: &str, spent: Option<BatchStats>) {
     if let Some(spent) = spent
-        && let Err(error) = ledger.pace(target, region, spent).await
+        && let Err(error) = ledger.report_batch_stats(target, region, spent).await
     {
         // No retry is needed, because the next report is equally representative.
         debug!(%error, "failed to record batch durations in the ledger");

@@ -22,10 +22,10 @@ use super::find_culprit::Scope;
 use super::metrics::Metrics;
 use super::step_outcome::scope;
 use super::upkeep;
-use domicile_connectors::{Connector, Failure, Reason};
-use domicile_ledger::model::{Finding, Weight};
+use domicile_connectors::{Connector, TargetError, FailureReason};
+use domicile_ledger::model::{Finding, Severity};
 use domicile_ledger::workflow_file::Target;
-use domicile_ledger::{CHANGED_AT_ONCE, Ledger, LedgerError};
+use domicile_ledger::{UPDATE_BATCH_SIZE, Ledger, LedgerError};
 
 /// Approximate interval between checks. Unchanged findings are reported to the ledger again after
 /// this time.
@@ -85,7 +85,7 @@ pub async fn first_look(mut looked: Looked, stop: &CancellationToken) {
 /// Returns whether to retry failed steps immediately after the target recovers from a failure with
 /// `reason`. `since_last` is the time since this was last done.
 #[must_use]
-pub fn may_hurry(failed: Reason, last: Option<Duration>) -> bool {
+pub fn may_hurry(failed: FailureReason, last: Option<Duration>) -> bool {
     let pause = match scope(failed) {
         Scope::Target => HURRIES.0,
         Scope::Either => HURRIES.1,
@@ -96,8 +96,8 @@ pub fn may_hurry(failed: Reason, last: Option<Duration>) -> bool {
 /// Checks the rules of one target.
 pub struct Watch {
     pub target: Target,
-    /// The [digest](Target::rules) of the target's rules. `None` if the workflow has no revision,
-    /// in which case the ledger does not track digests.
+    /// The [digest](Target::rules_digest) of the target's rules. `None` if the workflow has no
+    /// revision, in which case the ledger does not track digests.
     pub rules: Option<Arc<str>>,
     pub region: Arc<str>,
     /// Directory with the target's credentials, if it has any.
@@ -122,7 +122,7 @@ impl Watch {
                 let seconds = LONGEST.as_secs();
                 let message =
                     format!("timed out after {seconds}s checking the rules against the target");
-                Err(Failure::new(Reason::Timeout, message))
+                Err(TargetError::new(FailureReason::Timeout, message))
             };
             let checked = checked.unwrap_or_else(unheard);
             if checked.is_err() {
@@ -164,7 +164,7 @@ impl Watch {
         let known = *self.looked.borrow();
         for _ in 0..if known { 1 } else { FIRST_TRIES } {
             let (target, rules) = (&self.target.name, self.rules.as_deref());
-            let answer = self.ledger.report(target, &self.region, rules, findings);
+            let answer = self.ledger.report_findings(target, &self.region, rules, findings);
             match answer.await {
                 Ok(true) => {
                     self.looked.send_replace(true);
@@ -215,7 +215,7 @@ impl Watch {
     }
 
     fn log(&self, findings: &[Finding]) {
-        for Finding { detail, .. } in findings.iter().filter(|f| f.weight == Weight::Fails) {
+        for Finding { detail, .. } in findings.iter().filter(|f| f.severity == Severity::Blocking) {
             warn!(%detail, "the target's rules cannot be applied");
         }
     }
@@ -225,10 +225,10 @@ impl Watch {
     async fn hurry(&self) -> bool {
         let mut all = 0;
         for _ in 0..MOST_CALLS {
-            match self.ledger.hurry(&self.target.name).await {
+            match self.ledger.retry_failed_steps(&self.target.name).await {
                 Ok(hurried) => {
                     all += hurried;
-                    if hurried < CHANGED_AT_ONCE {
+                    if hurried < UPDATE_BATCH_SIZE {
                         break;
                     }
                 }
@@ -281,10 +281,10 @@ struct News {
 }
 
 impl Looks {
-    fn take(&mut self, checked: Result<Vec<Finding>, Failure>) -> News {
+    fn take(&mut self, checked: Result<Vec<Finding>, TargetError>) -> News {
         let (findings, mended, pause) = match checked {
             Ok(findings) => {
-                let fails = |finding: &&Finding| finding.weight == Weight::Fails;
+                let fails = |finding: &&Finding| finding.severity == Severity::Blocking;
                 let gone = |old: &Finding| !findings.contains(old);
                 let mended = self.read < NEW || self.findings.iter().filter(fails).any(gone);
                 let wrong = findings.iter().any(|finding| fails(&finding));
@@ -303,10 +303,10 @@ impl Looks {
             }
             Err(failure) => {
                 let pause = match failure.reason {
-                    Reason::Credentials => PROBE_CREDENTIALS,
+                    FailureReason::Credentials => PROBE_CREDENTIALS,
                     _ => self.soon(),
                 };
-                let finding = Finding::new(Weight::Fails, failure.detail);
+                let finding = Finding::new(Severity::Blocking, failure.detail);
                 (vec![finding], false, pause)
             }
         };
@@ -323,14 +323,14 @@ impl Looks {
 }
 
 /// Returns whether a failure may resolve without intervention.
-fn passes(reason: Reason) -> bool {
+fn passes(reason: FailureReason) -> bool {
     match reason {
-        Reason::Unreachable
-        | Reason::Timeout
-        | Reason::Locked
-        | Reason::StillThere
-        | Reason::Protocol => true,
-        Reason::Credentials | Reason::Missing | Reason::Identifier | Reason::Refused => false,
+        FailureReason::Unreachable
+        | FailureReason::Timeout
+        | FailureReason::Locked
+        | FailureReason::StillThere
+        | FailureReason::Protocol => true,
+        FailureReason::Credentials | FailureReason::Missing | FailureReason::Identifier | FailureReason::Refused => false,
     }
 }
 
@@ -338,7 +338,7 @@ fn passes(reason: Reason) -> bool {
 mod tests {
     use super::*;
 
-    fn finding(weight: Weight, detail: &str) -> Finding {
+    fn finding(weight: Severity, detail: &str) -> Finding {
         Finding::new(weight, detail)
     }
 
@@ -353,13 +353,13 @@ mod tests {
     #[test]
     fn what_is_mended_is_tried_again_at_once() {
         let mut looks = Looks::default();
-        let missing = || finding(Weight::Fails, "table a isn't there");
-        let advice = || finding(Weight::Advice, "an index would help");
+        let missing = || finding(Severity::Blocking, "table a isn't there");
+        let advice = || finding(Severity::Advice, "an index would help");
         for _ in 0..NEW {
             assert_eq!(looks.take(Ok(vec![missing()])), news(true, SOON));
         }
         assert_eq!(looks.take(Ok(vec![missing()])), news(false, SOON));
-        let another = finding(Weight::Fails, "table a lacks column b");
+        let another = finding(Severity::Blocking, "table a lacks column b");
         assert_eq!(looks.take(Ok(vec![another])), news(true, SOON));
         assert_eq!(looks.take(Ok(vec![advice()])), news(true, EVERY));
         assert_eq!(looks.take(Ok(Vec::new())), news(false, EVERY));
@@ -375,7 +375,7 @@ mod tests {
     #[test]
     fn a_target_that_cant_be_looked_at_is_a_finding_if_it_lasts() {
         let mut looks = Looks::default();
-        let away = || Err(Failure::new(Reason::Unreachable, "nobody answers"));
+        let away = || Err(TargetError::new(FailureReason::Unreachable, "nobody answers"));
         for _ in 0..NEW {
             looks.take(Ok(Vec::new()));
         }
@@ -387,7 +387,7 @@ mod tests {
 
         // Rejected credentials need an administrator, so they are reported immediately. Retries are
         // slow enough to avoid an account lockout.
-        let refused = Err(Failure::new(Reason::Credentials, "no password"));
+        let refused = Err(TargetError::new(FailureReason::Credentials, "no password"));
         assert_eq!(looks.take(refused), news(false, PROBE_CREDENTIALS));
         assert_eq!(details(&looks), ["no password"]);
     }
@@ -395,9 +395,9 @@ mod tests {
     #[test]
     fn who_may_be_to_blame_isnt_tried_whenever_somebody_else_succeeds() {
         let ago = |seconds| Some(Duration::from_secs(seconds));
-        assert!(may_hurry(Reason::Unreachable, None) && may_hurry(Reason::Refused, None));
-        assert!(may_hurry(Reason::Unreachable, ago(6)));
-        assert!(!may_hurry(Reason::Refused, ago(6)));
-        assert!(!may_hurry(Reason::Unreachable, ago(1)));
+        assert!(may_hurry(FailureReason::Unreachable, None) && may_hurry(FailureReason::Refused, None));
+        assert!(may_hurry(FailureReason::Unreachable, ago(6)));
+        assert!(!may_hurry(FailureReason::Refused, ago(6)));
+        assert!(!may_hurry(FailureReason::Unreachable, ago(1)));
     }
 }

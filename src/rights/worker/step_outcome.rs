@@ -17,24 +17,24 @@ use std::time::Duration;
 
 use super::find_culprit::Scope;
 use super::proof::gathered;
-use domicile_connectors::{Failure, Reason, Residue};
-use domicile_ledger::model::{Evidence, Outcome};
+use domicile_connectors::{TargetError, FailureReason, Residue};
+use domicile_ledger::model::{Evidence, FinalOutcome};
 
 /// Classifies a failure by whether a single subject can have caused it.
 #[must_use]
-pub fn scope(reason: Reason) -> Scope {
+pub fn scope(reason: FailureReason) -> Scope {
     match reason {
         // No subject can cause a missing table or a failed login.
-        Reason::Unreachable | Reason::Credentials | Reason::Missing | Reason::Protocol => {
+        FailureReason::Unreachable | FailureReason::Credentials | FailureReason::Missing | FailureReason::Protocol => {
             Scope::Target
         }
         // One subject's ten million rows can cause a timeout, and one subject's value can be
         // rejected.
-        Reason::Timeout
-        | Reason::Refused
-        | Reason::Locked
-        | Reason::Identifier
-        | Reason::StillThere => Scope::Either,
+        FailureReason::Timeout
+        | FailureReason::Refused
+        | FailureReason::Locked
+        | FailureReason::Identifier
+        | FailureReason::StillThere => Scope::Either,
     }
 }
 
@@ -54,10 +54,10 @@ pub enum ProbeResult {
         again: Option<Duration>,
     },
     /// The step failed, and the failure is attributed to its subject.
-    Failed(Failure),
+    Failed(TargetError),
     /// The target failed while this step was being tried. The step is deferred briefly, so that
     /// another step is tried next.
-    Tried(Failure),
+    Tried(TargetError),
     /// The step was not attempted.
     Untouched,
 }
@@ -66,13 +66,13 @@ pub enum ProbeResult {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StepOutcome {
     /// Complete the step.
-    Done(Outcome, Evidence),
+    Done(FinalOutcome, Evidence),
     /// Probe again after this delay.
     Settle(Duration, Evidence),
     /// Retry with a backoff that grows with the number of failures.
-    Retry(Failure),
+    Retry(TargetError),
     /// Retry after a short delay that does not depend on the number of failures.
-    Later(Failure),
+    Later(TargetError),
     /// Release the step immediately, as if it had never been claimed.
     Back,
 }
@@ -110,8 +110,8 @@ pub fn decide_outcome(facts: &StepContext, before: Evidence, seen: ProbeResult) 
             }
             let residue = facts.residue.map(|r| r.until(facts.now));
             match bounded.into_iter().chain(residue).max() {
-                Some(until) => StepOutcome::Done(Outcome::Bounded { until }, evidence),
-                None => StepOutcome::Done(Outcome::Absent, evidence),
+                Some(until) => StepOutcome::Done(FinalOutcome::Bounded { until }, evidence),
+                None => StepOutcome::Done(FinalOutcome::Absent, evidence),
             }
         }
     }
@@ -140,19 +140,19 @@ mod tests {
         (0i64..4_000_000_000).prop_map(|s| Timestamp::from_second(s).unwrap())
     }
 
-    fn failure() -> impl Strategy<Value = Failure> {
+    fn failure() -> impl Strategy<Value = TargetError> {
         let reasons = prop::sample::select(vec![
-            Reason::Unreachable,
-            Reason::Credentials,
-            Reason::Missing,
-            Reason::Identifier,
-            Reason::Timeout,
-            Reason::Refused,
-            Reason::Locked,
-            Reason::StillThere,
-            Reason::Protocol,
+            FailureReason::Unreachable,
+            FailureReason::Credentials,
+            FailureReason::Missing,
+            FailureReason::Identifier,
+            FailureReason::Timeout,
+            FailureReason::Refused,
+            FailureReason::Locked,
+            FailureReason::StillThere,
+            FailureReason::Protocol,
         ]);
-        reasons.prop_map(|reason| Failure::new(reason, "why"))
+        reasons.prop_map(|reason| TargetError::new(reason, "why"))
     }
 
     fn seen() -> impl Strategy<Value = ProbeResult> {
@@ -222,9 +222,9 @@ mod tests {
                 let bounds: Vec<_> =
                     bounded.into_iter().chain(facts.residue.map(|r| r.until(facts.now))).collect();
                 match outcome {
-                    Outcome::Absent => prop_assert!(bounds.is_empty()),
-                    Outcome::Bounded { until } => prop_assert!(bounds.iter().all(|b| *b <= until)),
-                    Outcome::Excepted { .. } | Outcome::Retired | Outcome::Exported => {
+                    FinalOutcome::Absent => prop_assert!(bounds.is_empty()),
+                    FinalOutcome::Bounded { until } => prop_assert!(bounds.iter().all(|b| *b <= until)),
+                    FinalOutcome::Excepted { .. } | FinalOutcome::Retired | FinalOutcome::Exported => {
                         return Err(TestCaseError::fail("unexpected outcome for an erasure"));
                     }
                 }
@@ -254,7 +254,7 @@ mod tests {
             }
             let facts = StepContext { settling: true, settle, residue: None, now };
             let seen = ProbeResult::Gone { erased: None, probed: Evidence::default(), bounded: None, again: None };
-            let StepOutcome::Done(Outcome::Absent, proof) = decide_outcome(&facts, before, seen) else {
+            let StepOutcome::Done(FinalOutcome::Absent, proof) = decide_outcome(&facts, before, seen) else {
                 return Err(TestCaseError::fail("not done"));
             };
             let kept = proof.0["erased"].as_array().unwrap();

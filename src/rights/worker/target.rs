@@ -5,8 +5,8 @@
 //! connection pool, and hold a connection for one call at a time, so a hung target does not block
 //! other targets. The next batch runs while the results of the previous one are being recorded.
 //!
-//! The loop executes only erasure requests. It reports a failure only as a [`Reason`] and the
-//! connector's message, which contains no identifiers.
+//! The loop executes only erasure requests. It reports a failure only as a [`FailureReason`] and
+//! the connector's message, which contains no identifiers.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -37,11 +37,11 @@ use super::rules::{Signals, Watch, first_look, may_hurry};
 use super::step_outcome::{ProbeResult, StepContext, database_time, decide_outcome};
 use super::wakeups::Wakeups;
 use crate::log_fields::batch_span;
-use domicile_connectors::{Connector, Failure, Reason};
+use domicile_connectors::{Connector, TargetError, FailureReason};
 use domicile_ledger::model::{Evidence, Kind};
 use domicile_ledger::sealing::Keyring;
 use domicile_ledger::workflow_file::Target;
-use domicile_ledger::{Claimed, How, Ledger};
+use domicile_ledger::{ClaimedStep, AttemptResult, Ledger};
 
 /// Maximum number of batches whose results are being recorded concurrently. At this limit, the loop
 /// waits.
@@ -65,7 +65,8 @@ pub struct TargetLoop {
     pub connector: Arc<dyn Connector>,
     /// Directory with the target's credentials, if it has any.
     pub credentials: PathBuf,
-    /// The [digest](Target::rules) of the target's rules, which is recorded with each result.
+    /// The [digest](Target::rules_digest) of the target's rules, which is recorded with each
+    /// result.
     pub rules: Arc<str>,
     /// Whether the workflow has a revision. Only then does the ledger track rule digests.
     pub revised: bool,
@@ -87,9 +88,9 @@ struct TargetState {
     due_times: DueTimes,
     pace: Pace,
     /// The current target-wide failure, if any.
-    trouble: Option<Failure>,
+    trouble: Option<TargetError>,
     /// The failure that was last reported to the ledger, and when.
-    reported: Option<(Reason, Moment)>,
+    reported: Option<(FailureReason, Moment)>,
     /// When a recovery last caused the failed steps to be rescheduled.
     hurried: Option<Moment>,
     signals: Arc<Signals>,
@@ -128,7 +129,7 @@ impl TargetLoop {
             // Measure the lease from before the claim is sent, so that network latency shortens the
             // local lease instead of extending it.
             let sent = Moment::now();
-            let claim = self.ledger.claim(
+            let claim = self.ledger.claim_erasures(
                 &self.target.name,
                 &self.region,
                 &self.worker,
@@ -221,7 +222,7 @@ impl TargetLoop {
         &self,
         state: &mut TargetState,
         sent: Moment,
-        claimed: Vec<Claimed>,
+        claimed: Vec<ClaimedStep>,
     ) -> results::Batch {
         let lease = Lease::new(sent);
         let metrics = self.metrics.of(&self.target, &self.region);
@@ -231,7 +232,7 @@ impl TargetLoop {
         let held = renewal::leases(&claimed);
         let (mut steps, mut people, mut results) = (Vec::new(), Vec::new(), Vec::new());
         for mut step in claimed {
-            let before = step.erasure.take().unwrap_or_default();
+            let before = step.prior_evidence.take().unwrap_or_default();
             match open_request(&self.keys, &step, Kind::Deletion) {
                 Ok(identifiers) => {
                     people.push(PersonStep {
@@ -275,8 +276,8 @@ impl TargetLoop {
         let seen = outcome.unproven.into_iter().zip(outcome.seen);
         for ((step, before), (unproven, seen)) in steps.into_iter().zip(before).zip(seen) {
             let ended = self.conclude_step(state, sent, &step, before, unproven, seen);
-            if matches!(ended.finished.how, How::Done(..)) {
-                state.pace.ended(step.filed_at, claimed_at(&step));
+            if matches!(ended.finished.result, AttemptResult::Done(..)) {
+                state.pace.ended(step.submitted_at, claimed_at(&step));
             }
             results.push(ended);
         }
@@ -321,7 +322,7 @@ impl TargetLoop {
                     );
                     state.signals.check_rules.notify_one();
                 }
-                let unheard = || Failure::new(Reason::Unreachable, "the target did not respond");
+                let unheard = || TargetError::new(FailureReason::Unreachable, "the target did not respond");
                 state.trouble = Some(why.cloned().unwrap_or_else(unheard));
                 let dice = rand::rng().random();
                 state.breaker.failed(Moment::now(), outcome.fault(), dice);
@@ -349,7 +350,7 @@ impl TargetLoop {
         let words = trouble.as_ref().map(|t| (t.reason.as_str(), &*t.detail));
         let telling = self
             .ledger
-            .tell(&self.target.name, &self.region, words, TOLD_FOR);
+            .report_target_health(&self.target.name, &self.region, words, TOLD_FOR);
         match telling.await {
             Ok(()) => state.reported = trouble.map(|t| (t.reason, now)),
             Err(error) => {
@@ -367,7 +368,7 @@ impl TargetLoop {
         &self,
         state: &mut TargetState,
         sent: Moment,
-        step: &Claimed,
+        step: &ClaimedStep,
         before: Evidence,
         unproven: Vec<Evidence>,
         seen: ProbeResult,
@@ -387,13 +388,13 @@ impl TargetLoop {
         let before = erasures(before, unproven);
         let erased = news.then(|| before.clone());
         let mut ended = conclude(step, now, decide_outcome(&facts, before, seen), erased);
-        ended.finished.rules = Some(self.rules.clone());
-        match &ended.finished.how {
-            How::Settle { after, .. } | How::Retry { after, .. } => {
+        ended.finished.rules_digest = Some(self.rules.clone());
+        match &ended.finished.result {
+            AttemptResult::Settle { after, .. } | AttemptResult::Retry { after, .. } => {
                 state.due_times.add(Moment::now().after(*after));
             }
-            How::Release => state.due_times.add(Moment::now().after(GIVEN_BACK)),
-            How::Done(..) => {}
+            AttemptResult::Release => state.due_times.add(Moment::now().after(GIVEN_BACK)),
+            AttemptResult::Done(..) => {}
         }
         ended
     }

@@ -7,22 +7,22 @@
 use futures::future::{BoxFuture, ready};
 
 use domicile_connectors::{
-    Answer, Connector, ExportWriter, Failure, Presence, Reason, Residue, Subject,
+    Answer, Connector, ExportWriter, TargetError, Presence, FailureReason, Residue, Subject,
 };
 use domicile_ledger::model::{Evidence, Finding};
 
 /// A connector that fails every call.
-pub struct Unusable(Failure);
+pub struct Unusable(TargetError);
 
 impl Unusable {
     /// Creates a connector that fails with `cause`, which must not contain personal data.
     #[must_use]
     pub fn new(why: &str) -> Self {
         let words = format!("failed to initialize the connector for this target: {why}");
-        Self(Failure::new(Reason::Refused, words))
+        Self(TargetError::new(FailureReason::Refused, words))
     }
 
-    fn refuse<T: Send + 'static>(&self) -> BoxFuture<'_, Result<T, Failure>> {
+    fn refuse<T: Send + 'static>(&self) -> BoxFuture<'_, Result<T, TargetError>> {
         Box::pin(ready(Err(self.0.clone())))
     }
 }
@@ -31,7 +31,7 @@ impl Connector for Unusable {
     fn erase<'a>(
         &'a self,
         _: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Answer<Evidence>, Failure>> {
+    ) -> BoxFuture<'a, Result<Answer<Evidence>, TargetError>> {
         self.refuse()
     }
 
@@ -39,7 +39,7 @@ impl Connector for Unusable {
         &'a self,
         _: &'a [Subject<'a>],
         _: &'a [Evidence],
-    ) -> BoxFuture<'a, Result<Answer<Presence>, Failure>> {
+    ) -> BoxFuture<'a, Result<Answer<Presence>, TargetError>> {
         self.refuse()
     }
 
@@ -47,11 +47,11 @@ impl Connector for Unusable {
         &'a self,
         _: Subject<'a>,
         _: &'a mut dyn ExportWriter,
-    ) -> BoxFuture<'a, Result<Evidence, Failure>> {
+    ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
         self.refuse()
     }
 
-    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, Failure>> {
+    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
         self.refuse()
     }
 

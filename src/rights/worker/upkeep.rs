@@ -54,7 +54,7 @@ pub async fn keep_up(
 pub async fn resume(ledger: &Ledger) {
     let mut all = 0;
     loop {
-        match ledger.resume().await {
+        match ledger.resume_held_requests().await {
             Ok(0) => break,
             Ok(resumed) => all += resumed,
             // No retry is needed, because this function is called periodically.
@@ -81,7 +81,7 @@ async fn adopt(ledger: &Ledger, mut workflow: watch::Receiver<Workflow>) {
         // determine which configuration is newer.
         if current.revision > 0 {
             while let Err(error) = tell(ledger, &current).await {
-                if let LedgerError::Refused(code) = &error {
+                if let LedgerError::Rejected(code) = &error {
                     warn!(%code, "the ledger rejected the workflow's target list");
                     break;
                 }
@@ -106,8 +106,8 @@ async fn tell(ledger: &Ledger, workflow: &Workflow) -> Result<(), LedgerError> {
     let revision = workflow.revision;
     // First, because steps are claimed and requests can close as soon as the ledger knows the targets.
     ledger.track_responses(revision, workflow.has_desk).await?;
-    ledger.adopt(revision, &workflow.targets).await?;
-    ledger.accept(revision, &workflow.accepted_omissions).await
+    ledger.publish_targets(revision, &workflow.targets).await?;
+    ledger.publish_accepted_omissions(revision, &workflow.accepted_omissions).await
 }
 
 /// Closes the requests whose keys the configuration declares as lost.
@@ -120,7 +120,7 @@ async fn give_up(ledger: &Ledger, mut workflow: watch::Receiver<Workflow>) {
             UNREADABLE
         };
         for keys in lost {
-            match ledger.give_up(&keys).await {
+            match ledger.close_unreadable_requests(&keys).await {
                 Ok(0) => {}
                 Ok(ended) => {
                     info!(
@@ -151,7 +151,7 @@ async fn forget(ledger: &Ledger, workflow: watch::Receiver<Workflow>) {
     loop {
         // Jitter keeps workers that started together from purging at the same time.
         tokio::time::sleep(pause.mul_f64(0.5 + rand::random::<f64>())).await;
-        match ledger.expire().await {
+        match ledger.expire_exports().await {
             Ok(0) => {}
             Ok(expired) => info!(
                 expired,
@@ -166,7 +166,7 @@ async fn forget(ledger: &Ledger, workflow: watch::Receiver<Workflow>) {
             pause = FORGET;
             continue;
         };
-        pause = match ledger.forget_old(months).await {
+        pause = match ledger.purge_closed_requests(months).await {
             Ok(0) => FORGET,
             Ok(gone) => {
                 debug!(

@@ -28,10 +28,10 @@ impl WakeupSender {
     }
 
     /// Forwards notifications from the ledger's listener until `stop` is canceled.
-    pub async fn pass_on(self, listener: domicile_ledger::Listener, stop: CancellationToken) {
+    pub async fn pass_on(self, listener: domicile_ledger::WorkListener, stop: CancellationToken) {
         let pass_on = async {
             loop {
-                listener.heard().await;
+                listener.notified().await;
                 self.wake();
             }
         };

@@ -7,7 +7,7 @@
 use std::io::{Cursor, Read as _, Write as _};
 
 use domicile::api::privacy_data_store::RightsAccess;
-use domicile::ledger::migrate::KNOWN;
+use domicile::ledger::migrate::SCHEMA_VERSION;
 use zip::write::SimpleFileOptions;
 use zip::{CompressionMethod, ZipArchive, ZipWriter};
 
@@ -43,7 +43,7 @@ fn workflow_access() -> Vec<RightsAccess> {
 async fn until_ledger_is_current(node: &Node) {
     until("the ledger has the current schema", async || {
         let version = "SELECT max(version) FROM ledger.schema_version";
-        node.sql_in("rights-consumers", version).await == Ok(KNOWN.to_string())
+        node.sql_in("rights-consumers", version).await == Ok(SCHEMA_VERSION.to_string())
     })
     .await;
 }

@@ -2,7 +2,7 @@
 //! contains.
 
 use domicile::api::rights_targets::TableErasure;
-use domicile::connectors::{Connector, Presence, Reason};
+use domicile::connectors::{Connector, Presence, FailureReason};
 use mongodb::bson::doc;
 use serde_json::json;
 
@@ -64,10 +64,10 @@ async fn erase_by_either(c: &dyn Connector, records: usize) {
         identifiers(&[("customerId", "8406003"), ("email", "")]),
     ];
     for result in erase(c, &unusable).await.unwrap() {
-        assert_eq!(result.unwrap_err().reason, Reason::Identifier);
+        assert_eq!(result.unwrap_err().reason, FailureReason::Identifier);
     }
     for result in probe(c, &unusable, &[]).await.unwrap() {
-        assert_eq!(result.unwrap_err().reason, Reason::Identifier);
+        assert_eq!(result.unwrap_err().reason, FailureReason::Identifier);
     }
 }
 

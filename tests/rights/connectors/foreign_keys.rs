@@ -3,7 +3,7 @@
 
 use domicile::api::rights_targets::TableErasure;
 use domicile::connectors::Connector;
-use domicile::ledger::model::{Finding, Identifiers, Weight};
+use domicile::ledger::model::{Finding, Identifiers, Severity};
 use serde_json::{Value, json};
 
 use super::mysql::MariaDb;
@@ -78,12 +78,12 @@ fn subjects(ids: &[&str]) -> Vec<Identifiers> {
 async fn omissions(connector: &dyn Connector) -> Vec<String> {
     let findings = connector.check().await.unwrap();
     assert!(
-        findings.iter().all(|f| f.weight != Weight::Fails),
+        findings.iter().all(|f| f.severity != Severity::Blocking),
         "{findings:?}"
     );
     let omissions = findings
         .into_iter()
-        .filter(|f| f.weight == Weight::LeavesOut);
+        .filter(|f| f.severity == Severity::Omission);
     let mut names: Vec<String> = omissions.filter_map(|f| f.about).collect();
     names.sort();
     names
@@ -130,7 +130,7 @@ async fn a_join_against_the_foreign_key_is_refused_and_changes_nothing() {
         ] {
             let connector = server.connector(&json!([customer(), wrong]));
             let findings = connector.check().await.unwrap();
-            let refused = |f: &_| matches!(f, Finding { weight: Weight::Fails, detail, .. } if detail.contains(remedy));
+            let refused = |f: &_| matches!(f, Finding { severity: Severity::Blocking, detail, .. } if detail.contains(remedy));
             assert!(findings.iter().any(refused), "{findings:?}");
             let failure = erase(&*connector, &subjects(&["1"])).await.unwrap_err();
             assert!(failure.detail.contains(remedy), "{failure}");
@@ -298,7 +298,7 @@ async fn foreign_keys_to_an_anonymized_row_are_reported() {
         assert!(
             findings
                 .iter()
-                .all(|f| f.deferrable == (f.weight == Weight::LeavesOut)),
+                .all(|f| f.deferrable == (f.severity == Severity::Omission)),
             "{findings:?}"
         );
         // A listed table can still have a key that no rule covers.

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use domicile::api::rights_targets::{SaslMechanism, Topic};
-use domicile::connectors::{Connector, Limits, Presence, Reason};
-use domicile::ledger::model::{Evidence, Finding, Weight};
+use domicile::connectors::{Connector, Limits, Presence, FailureReason};
+use domicile::ledger::model::{Evidence, Finding, Severity};
 use jiff::{SignedDuration, Timestamp};
 use kafka_protocol::protocol::StrBytes;
 use kafka_protocol::records::{Compression, Record};
@@ -32,9 +32,9 @@ fn bounded(seen: &Presence) -> SignedDuration {
     }
 }
 
-async fn weights(c: &dyn Connector) -> Vec<Weight> {
+async fn weights(c: &dyn Connector) -> Vec<Severity> {
     let findings: Vec<Finding> = c.check().await.unwrap();
-    findings.iter().map(|f| f.weight).collect()
+    findings.iter().map(|f| f.severity).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -53,7 +53,7 @@ async fn logins_and_rights_on_kafka() {
             let c = world.connector_to(&target, LIMITS);
             world.forge();
             let failure = erase(&*c, &people).await.unwrap_err();
-            assert_eq!(failure.reason, Reason::Credentials, "{failure}");
+            assert_eq!(failure.reason, FailureReason::Credentials, "{failure}");
             world.mend();
             let evidence = erased(&*c, &people).await;
             proven(&*c, &people, &evidence).await;
@@ -63,7 +63,7 @@ async fn logins_and_rights_on_kafka() {
     let authority = world.credentials.path().join("events/ca.crt");
     std::fs::write(&authority, Authority::new().pem).unwrap();
     let failure = erase(&*world.connector_to(&secure, LIMITS), &people).await;
-    assert_eq!(failure.unwrap_err().reason, Reason::Credentials);
+    assert_eq!(failure.unwrap_err().reason, FailureReason::Credentials);
     // Without a CA certificate, the connector sends nothing.
     std::fs::remove_file(&authority).unwrap();
     let failure = erase(&*world.connector_to(&secure, LIMITS), &people).await;
@@ -76,11 +76,11 @@ async fn logins_and_rights_on_kafka() {
     client.allow("profiles", &[3]).await;
     let c = world.connector_with(&topics, LIMITS);
     let failure = erase(&*c, &people).await.unwrap_err();
-    assert_eq!(failure.reason, Reason::Refused, "{failure}");
+    assert_eq!(failure.reason, FailureReason::Refused, "{failure}");
     client.allow("profiles", &[3, 10]).await;
-    assert_eq!(weights(&*c).await, [Weight::Fails]);
+    assert_eq!(weights(&*c).await, [Severity::Blocking]);
     let answers = erase(&*c, &people).await.unwrap();
-    assert_eq!(answers[0].as_ref().unwrap_err().reason, Reason::Refused);
+    assert_eq!(answers[0].as_ref().unwrap_err().reason, FailureReason::Refused);
     assert_eq!(
         probe(&*c, &people, &[]).await.unwrap(),
         [Ok(Presence::StillThere)]
@@ -119,7 +119,7 @@ async fn what_a_topic_does_is_what_is_said_on_kafka() {
     let refused = async |one: Topic, words: &str| {
         let c = world.connector_with(std::slice::from_ref(&one), LIMITS);
         let failure = erase(&*c, &people).await.unwrap_err();
-        assert_eq!(failure.reason, Reason::Refused);
+        assert_eq!(failure.reason, FailureReason::Refused);
         assert!(failure.detail.contains(words), "{failure}");
         assert_eq!(probe(&*c, &people, &[]).await.unwrap_err(), failure);
         assert_eq!(c.check().await.unwrap()[0].detail, failure.detail);
@@ -133,12 +133,12 @@ async fn what_a_topic_does_is_what_is_said_on_kafka() {
     for _ in 0..2 {
         let c = world.connector_with(&[topic("nowhere", Some("{email}"))], LIMITS);
         let failure = erase(&*c, &people).await.unwrap_err();
-        assert_eq!(failure.reason, Reason::Missing);
+        assert_eq!(failure.reason, FailureReason::Missing);
     }
 
     // Without `max.compaction.lag.ms`, the time of compaction is unknown.
     let c = world.connector_with(&[topic("compacted", Some("{email}"))], LIMITS);
-    assert_eq!(weights(&*c).await, [Weight::Advice]);
+    assert_eq!(weights(&*c).await, [Severity::Advice]);
     let evidence = erased(&*c, &people).await;
     assert_eq!(evidence[0].found(), Some(false));
     let seen = probe(&*c, &people, &evidence).await.unwrap();

@@ -2,8 +2,8 @@
 //! members, TLS and sharding.
 
 use domicile::api::rights_targets::CollectionErasure;
-use domicile::connectors::{Presence, Reason};
-use domicile::ledger::model::{Evidence, Finding, Identifiers, Weight};
+use domicile::connectors::{Presence, FailureReason};
+use domicile::ledger::model::{Evidence, Finding, Identifiers, Severity};
 use mongodb::bson::{Binary, Bson, Decimal128, Uuid, doc, oid::ObjectId, uuid::UuidRepresentation};
 use mongodb::options::{Tls, TlsOptions};
 use mongodb::{Client, options::ClientOptions};
@@ -132,7 +132,7 @@ async fn other_kinds_of_collections_are_erased_from_or_refused() {
         let found = c.check().await.unwrap();
         let folds = found
             .iter()
-            .any(|f| f.weight == Weight::LeavesOut && f.detail.contains("collation"));
+            .any(|f| f.severity == Severity::Omission && f.detail.contains("collation"));
         assert_eq!(folds, name == "folded", "{found:?}");
     }
     let view = world.connector_to(&target(vec![by_id("seen")]));
@@ -141,7 +141,7 @@ async fn other_kinds_of_collections_are_erased_from_or_refused() {
         probe(&*view, &customer("zoe"), &[]).await.unwrap_err(),
     ] {
         assert!(
-            failure.reason == Reason::Refused && failure.detail.contains("folded"),
+            failure.reason == FailureReason::Refused && failure.detail.contains("folded"),
             "{failure}"
         );
     }
@@ -154,16 +154,16 @@ async fn other_kinds_of_collections_are_erased_from_or_refused() {
         .unwrap()
         .remove(0)
         .unwrap_err();
-    assert_eq!(failure.reason, Reason::Refused);
+    assert_eq!(failure.reason, FailureReason::Refused);
     let seen = probe(&*clearing, &customer("zoé"), &[]).await.unwrap();
     assert_eq!(seen, [Ok(Presence::StillThere)]);
 }
 
-fn said<'f>(found: &'f [Finding], words: &str) -> Option<&'f Weight> {
+fn said<'f>(found: &'f [Finding], words: &str) -> Option<&'f Severity> {
     found
         .iter()
         .find(|f| f.detail.contains(words))
-        .map(|f| &f.weight)
+        .map(|f| &f.severity)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -181,7 +181,7 @@ async fn a_database_says_what_may_go_wrong() {
     assert!(
         about == ["mails.to", "orders.customerId"]
             && found.len() == 3
-            && said(&found, "residueDays") == Some(&Weight::Advice),
+            && said(&found, "residueDays") == Some(&Severity::Advice),
         "{found:?}"
     );
 
@@ -197,15 +197,15 @@ async fn a_database_says_what_may_go_wrong() {
     let found = world.connector_to(&all).check().await.unwrap();
     assert_eq!(
         said(&found, "custmerId"),
-        Some(&Weight::LeavesOut),
+        Some(&Severity::Omission),
         "{found:?}"
     );
     assert_eq!(
         said(&found, "createIndex"),
-        Some(&Weight::Advice),
+        Some(&Severity::Advice),
         "{found:?}"
     );
-    assert_eq!(said(&found, "nowhere"), Some(&Weight::Fails), "{found:?}");
+    assert_eq!(said(&found, "nowhere"), Some(&Severity::Blocking), "{found:?}");
 
     let reader = doc! {"createUser": "reader", "pwd": "secret", "roles": ["read", {"role": "read", "db": "local"}]};
     world.database().run_command(reader).await.unwrap();
@@ -213,9 +213,9 @@ async fn a_database_says_what_may_go_wrong() {
     write_url(world.credentials.path(), &url);
     let reading = world.connector();
     let found = reading.check().await.unwrap();
-    assert_eq!(said(&found, "readWrite"), Some(&Weight::Fails), "{found:?}");
+    assert_eq!(said(&found, "readWrite"), Some(&Severity::Blocking), "{found:?}");
     let failure = erase(&*reading, &people).await.unwrap_err();
-    assert_eq!(failure.reason, Reason::Refused);
+    assert_eq!(failure.reason, FailureReason::Refused);
     assert_eq!(world.everything().await, before);
     // With read access to the oplog, the connector reports how far back the oplog reaches.
     assert_eq!(absent(&*reading, &[person(2)]).await.0["oplogDays"], 1);
@@ -239,7 +239,7 @@ async fn members_that_are_away_are_said_and_a_majority_is_waited_for() {
     // The documents are gone from the primary, but a failover could bring them back.
     let failure = erase(&*c, &people).await.unwrap_err();
     assert!(
-        failure.reason == Reason::Timeout && failure.perhaps_done,
+        failure.reason == FailureReason::Timeout && failure.maybe_applied,
         "{failure}"
     );
     let seen = probe(&*c, &people, &[]).await;
@@ -326,7 +326,7 @@ async fn a_single_server_may_have_an_authority_of_its_own() {
     let own = credentials.path().join("documents/ca.crt");
     std::fs::write(&own, Authority::new().pem).unwrap();
     let failure = erase(&*c, &customer("7")).await.unwrap_err();
-    assert_eq!(failure.reason, Reason::Credentials, "{failure}");
+    assert_eq!(failure.reason, FailureReason::Credentials, "{failure}");
     std::fs::write(&own, &authority.pem).unwrap();
     let evidence = erased(&*c, &customer("7")).await;
     assert_eq!(evidence[0].found(), Some(true));

@@ -3,7 +3,7 @@
 
 use domicile::api::rights_targets::CollectionErasure;
 use domicile::connectors::{Connector, Presence};
-use domicile::ledger::model::{Evidence, Identifiers, Weight};
+use domicile::ledger::model::{Evidence, Identifiers, Severity};
 use futures::TryStreamExt as _;
 use mongodb::bson::{Document, doc};
 use serde_json::{Value, json};
@@ -75,7 +75,7 @@ async fn one_leaves_a_household_and_the_others_stay() {
     ] {
         let mut found = found.iter();
         let found = found.find(|f| f.about.as_deref() == Some(about)).unwrap();
-        assert!(found.weight == Weight::LeavesOut && found.detail.contains(lost));
+        assert!(found.severity == Severity::Omission && found.detail.contains(lost));
         assert!(!found.detail.contains("canary"), "{found:?}");
     }
 
@@ -87,7 +87,7 @@ async fn one_leaves_a_household_and_the_others_stay() {
     let c = world.connector_to(&target(rules));
     let found = c.check().await.unwrap();
     assert!(
-        found.iter().all(|f| f.weight == Weight::Advice),
+        found.iter().all(|f| f.severity == Severity::Advice),
         "{found:?}"
     );
     // The export omits the other subjects too.
@@ -140,7 +140,7 @@ async fn a_list_has_any_shape_and_name() {
             .await
             .unwrap()
             .iter()
-            .all(|f| f.weight == Weight::Advice)
+            .all(|f| f.severity == Severity::Advice)
     );
     let (_, pieces) = exported(&*c, &who(ADA)[0]).await;
     assert_eq!(pieces.len(), 4);
@@ -190,7 +190,7 @@ async fn things_of_another_kind_with_the_same_number_stay() {
     let c = world.connector_to(&target(vec![versions.clone(), deals]));
     let found = c.check().await.unwrap();
     assert!(
-        found.iter().all(|f| f.weight == Weight::Advice),
+        found.iter().all(|f| f.severity == Severity::Advice),
         "{found:?}"
     );
     let people = [who("5"), who("6"), who("7")].concat();
@@ -217,7 +217,7 @@ async fn things_of_another_kind_with_the_same_number_stay() {
     let missing = found
         .iter()
         .find(|f| f.about.as_deref() == Some("versions.kind"));
-    assert_eq!(missing.unwrap().weight, Weight::LeavesOut);
+    assert_eq!(missing.unwrap().severity, Severity::Omission);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -2,8 +2,8 @@
 //! durability and binary log retention.
 
 use domicile::api::rights_targets::{Comparison, Likeness, TableErasure};
-use domicile::connectors::{Presence, Reason};
-use domicile::ledger::model::{Identifiers, Weight};
+use domicile::connectors::{Presence, FailureReason};
+use domicile::ledger::model::{Identifiers, Severity};
 
 use super::mysql::{MariaDb, target};
 use super::postgres::{rule, taken};
@@ -229,7 +229,7 @@ async fn rows_are_followed() {
         .unwrap()
         .remove(0);
     let failure = failure.unwrap_err();
-    assert_eq!(failure.reason, Reason::Refused);
+    assert_eq!(failure.reason, FailureReason::Refused);
     assert!(failure.detail.contains("foreign key"), "{failure}");
     rules.push(follow("picture", "message", "message", &[]));
     rules.push(follow("message", "reply_to", "message", &["reply_to"]));
@@ -278,11 +278,11 @@ async fn tables_that_cant_be_proven_are_refused() {
             rule(table, "id", "id", &[]),
         ]);
         let failure = erase(&*c, &person).await.unwrap_err();
-        assert_eq!(failure.reason, Reason::Refused);
+        assert_eq!(failure.reason, FailureReason::Refused);
         assert!(failure.detail.contains(words), "{failure}");
         assert!(probe(&*c, &person, &[]).await.is_err());
         let findings = c.check().await.unwrap();
-        assert_eq!(findings[0].weight, Weight::Fails);
+        assert_eq!(findings[0].severity, Severity::Blocking);
     }
     assert_eq!(
         world.server.column("SELECT id FROM unique_one").await,
@@ -342,7 +342,7 @@ async fn logs_are_copies() {
         .sql("SET GLOBAL binlog_expire_logs_seconds = 0")
         .await;
     let findings = c.check().await.unwrap();
-    let left_out = findings.iter().find(|f| f.weight == Weight::LeavesOut);
+    let left_out = findings.iter().find(|f| f.severity == Severity::Omission);
     let about = left_out.and_then(|f| f.about.as_deref());
     assert_eq!(about, Some("binary logs"), "{findings:?}");
 }
@@ -377,7 +377,7 @@ async fn another_server_proves_nothing() {
     let seen = probe(&*other.by(rules()), &people, &evidence)
         .await
         .unwrap();
-    assert_eq!(seen[0].as_ref().unwrap_err().reason, Reason::Protocol);
+    assert_eq!(seen[0].as_ref().unwrap_err().reason, FailureReason::Protocol);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -395,7 +395,7 @@ async fn a_key_that_is_seen_in_part_takes_nobody_elses_rows() {
     }
     let c = world.by(vec![rule("member", "mail", "mail", &["mail", "name"])]);
     let failure = erase(&*c, &by("mail", "a@x")).await.unwrap_err();
-    assert_eq!(failure.reason, Reason::Refused);
+    assert_eq!(failure.reason, FailureReason::Refused);
     assert!(failure.detail.contains("SELECT on the table"), "{failure}");
     let names = world.server.column("SELECT name FROM member ORDER BY 1");
     assert_eq!(names.await, ["a", "b", "c"]);

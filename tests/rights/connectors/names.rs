@@ -3,7 +3,7 @@
 
 use domicile::api::rights_targets::{Comparison, Likeness, TableErasure};
 use domicile::connectors::Connector;
-use domicile::ledger::model::{Identifiers, Weight};
+use domicile::ledger::model::{Identifiers, Severity};
 use serde_json::json;
 
 use super::mysql::MariaDb;
@@ -62,7 +62,7 @@ fn schema(quote: char) -> String {
 async fn one_person_goes(c: &dyn Connector) {
     let found = c.check().await.unwrap();
     assert!(
-        found.iter().all(|f| f.weight == Weight::Advice),
+        found.iter().all(|f| f.severity == Severity::Advice),
         "{found:?}"
     );
     let wim: [Identifiers; 1] = [identifiers(&[("email", "wim@x")])];

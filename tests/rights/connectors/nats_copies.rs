@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use domicile::connectors::{Presence, Reason, Residue};
-use domicile::ledger::model::{Evidence, Weight};
+use domicile::connectors::{Presence, FailureReason, Residue};
+use domicile::ledger::model::{Evidence, Severity};
 use domicile::ledger::workflow_file::{System, Target};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
@@ -55,7 +55,7 @@ async fn bytes_leave_the_files_at_once() {
     };
     assert!(*again <= Duration::from_secs(60) && *again > Duration::from_secs(50));
     let seen = probe(&*c, &people, &[]).await.unwrap();
-    assert_eq!(seen[0].as_ref().unwrap_err().reason, Reason::Protocol);
+    assert_eq!(seen[0].as_ref().unwrap_err().reason, FailureReason::Protocol);
     let later = [earlier(&evidence[0], 60)];
     let mut said = target("orders", "ORDERS", &SUBJECTS);
     for days in [30, 7] {
@@ -88,7 +88,7 @@ async fn a_streams_settings_say_what_can_be_done() {
     let c = world.connector();
     let findings = c.check().await.unwrap();
     assert_eq!(findings.len(), 1, "{findings:?}");
-    assert_eq!(findings[0].weight, Weight::Advice);
+    assert_eq!(findings[0].severity, Severity::Advice);
     assert!(findings[0].detail.contains("residueDays"));
     let evidence = erased(&*c, &people).await;
     assert_eq!(evidence[0].found(), Some(true));
@@ -115,9 +115,9 @@ async fn a_streams_settings_say_what_can_be_done() {
     let answer = world.server.ask("STREAM.UPDATE.LOG", sealed).await;
     assert!(answer["error"].is_null(), "{answer}");
     let failure = erase(&*c, &people).await.unwrap_err();
-    assert_eq!(failure.reason, Reason::Refused);
+    assert_eq!(failure.reason, FailureReason::Refused);
     let findings = c.check().await.unwrap();
-    assert_eq!(findings[0].weight, Weight::Fails);
+    assert_eq!(findings[0].severity, Severity::Blocking);
     assert!(findings[0].detail.contains("sealed"), "{findings:?}");
     let seen = probe(&*c, &people, &evidence).await.unwrap();
     assert_eq!(seen, [Ok(Presence::StillThere)]);
@@ -140,7 +140,7 @@ async fn streams_that_copy_are_found_and_can_be_targets() {
         .await;
     }
     let findings = world.connector().check().await.unwrap();
-    let left_out = findings.iter().filter(|f| f.weight == Weight::LeavesOut);
+    let left_out = findings.iter().filter(|f| f.severity == Severity::Omission);
     let words: Vec<_> = left_out.map(|f| f.detail.as_str()).collect();
     assert_eq!(words.len(), 2, "{findings:?}");
     assert!(words.iter().any(|w| w.contains("stream MIRROR")));

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use async_nats::Request;
-use domicile::connectors::{Limits, Presence, Reason, connect_within};
-use domicile::ledger::model::Weight;
+use domicile::connectors::{Limits, Presence, FailureReason, connect_within};
+use domicile::ledger::model::Severity;
 use futures::future::join_all;
 use serde_json::json;
 
@@ -68,7 +68,7 @@ async fn an_identifier_that_could_be_two_people_erases_neither() {
             continue;
         }
         let failure = answers.unwrap().remove(0).unwrap_err();
-        assert_eq!(failure.reason, Reason::Identifier, "{bad:?}");
+        assert_eq!(failure.reason, FailureReason::Identifier, "{bad:?}");
         assert_eq!(world.everything().await, before, "{bad:?}");
     }
 }
@@ -83,7 +83,7 @@ async fn a_subject_that_the_stream_never_takes_is_missing() {
         probe(&*c, &[person(1)], &[]).await.unwrap_err(),
         c.check().await.unwrap_err(),
     ] {
-        assert_eq!(failure.reason, Reason::Missing);
+        assert_eq!(failure.reason, FailureReason::Missing);
         assert!(failure.detail.contains("oders.{customerId}.>"), "{failure}");
     }
 }
@@ -131,18 +131,18 @@ async fn what_the_user_may_not_do_is_found_before_anybody_asks() {
     let before = world.everything().await;
     let c = world.connector();
     let findings = c.check().await.unwrap();
-    let told = |weight: Weight, word: &str| {
-        let found = findings.iter().filter(|f| f.weight == weight);
+    let told = |weight: Severity, word: &str| {
+        let found = findings.iter().filter(|f| f.severity == weight);
         found.filter(|f| f.detail.contains(word)).count()
     };
-    assert_eq!(told(Weight::Fails, "$JS.API.STREAM.PURGE.ORDERS"), 1);
-    assert_eq!(told(Weight::Fails, "$JS.API.STREAM.MSG.DELETE.ORDERS"), 1);
-    assert_eq!(told(Weight::LeavesOut, "$JS.API.STREAM.LIST"), 1);
+    assert_eq!(told(Severity::Blocking, "$JS.API.STREAM.PURGE.ORDERS"), 1);
+    assert_eq!(told(Severity::Blocking, "$JS.API.STREAM.MSG.DELETE.ORDERS"), 1);
+    assert_eq!(told(Severity::Omission, "$JS.API.STREAM.LIST"), 1);
     assert_eq!(findings.len(), 3, "{findings:?}");
     // The erasure fails at once, instead of waiting for a response that never arrives.
     let begun = std::time::Instant::now();
     let answers = erase(&*c, &[person(1)]).await.unwrap();
-    assert_eq!(answers[0].as_ref().unwrap_err().reason, Reason::Refused);
+    assert_eq!(answers[0].as_ref().unwrap_err().reason, FailureReason::Refused);
     assert!(begun.elapsed() < LIMITS.answer / 2);
     assert_eq!(world.everything().await, before);
 }
@@ -164,7 +164,7 @@ async fn what_the_url_may_be() {
         write_url(dir, "orders", bad);
         let failure = erase(&*world.connector(), &people).await.unwrap_err();
         assert!(
-            matches!(failure.reason, Reason::Credentials | Reason::Unreachable),
+            matches!(failure.reason, FailureReason::Credentials | FailureReason::Unreachable),
             "{bad}: {failure}"
         );
         assert!(!failure.detail.contains("geheim"), "{failure}");
@@ -173,7 +173,7 @@ async fn what_the_url_may_be() {
     let plain = format!("tls://admin:admin@{}:{PORT}", world.server.address);
     write_url(dir, "orders", &plain);
     let failure = erase(&*world.connector(), &people).await.unwrap_err();
-    assert_eq!(failure.reason, Reason::Credentials);
+    assert_eq!(failure.reason, FailureReason::Credentials);
     // Only one of several hosts is reachable.
     let several = format!("nats://admin:admin@{0}:1,{0}:{PORT}", world.server.address);
     write_url(dir, "orders", &several);
@@ -213,17 +213,17 @@ async fn tls_is_verified_and_a_token_will_do() {
     std::fs::write(dir.path().join("orders/ca.crt"), &authority.pem).unwrap();
     // `Missing` shows that authentication succeeded, since the stream does not exist.
     crate::servers::until("NATS accepts TLS connections", async || {
-        reason().await == Reason::Missing
+        reason().await == FailureReason::Missing
     })
     .await;
     // With a `nats://` URL, the connector uses TLS because the server requires it.
     url("nats", "t0ken");
-    assert_eq!(reason().await, Reason::Missing);
+    assert_eq!(reason().await, FailureReason::Missing);
     url("tls", "wrong");
-    assert_eq!(reason().await, Reason::Credentials);
+    assert_eq!(reason().await, FailureReason::Credentials);
     url("tls", "t0ken");
     std::fs::write(dir.path().join("orders/ca.crt"), &other.pem).unwrap();
-    assert_eq!(reason().await, Reason::Credentials);
+    assert_eq!(reason().await, FailureReason::Credentials);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -239,8 +239,8 @@ async fn work_has_an_end() {
     );
     let c = connect_within(&orders, dir, dir, "x", limits).unwrap();
     let failure = erase(&*c, &[person(1)]).await.unwrap_err();
-    assert_eq!(failure.reason, Reason::Timeout);
-    assert!(failure.perhaps_done);
+    assert_eq!(failure.reason, FailureReason::Timeout);
+    assert!(failure.maybe_applied);
 }
 
 /// An account's subject mapping can append a token, such as a partition number, without any sign of
@@ -257,7 +257,7 @@ async fn subjects_that_a_mapping_changes_are_told_of() {
     let left_out = async |subject: &str| {
         let c = world.connector_to(&target("mapped", "ORDERS", &[subject]));
         let findings = c.check().await.unwrap().into_iter();
-        let found = findings.filter(|f| f.weight == Weight::LeavesOut);
+        let found = findings.filter(|f| f.severity == Severity::Omission);
         found.map(|f| f.about.unwrap()).collect::<Vec<_>>()
     };
     assert!(

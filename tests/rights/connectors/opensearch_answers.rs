@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use domicile::connectors::{Limits, Presence, Reason};
-use domicile::ledger::model::{Identifiers, Weight};
+use domicile::connectors::{Limits, Presence, FailureReason};
+use domicile::ledger::model::{Identifiers, Severity};
 
 use super::opensearch_fake::{Fake, Odd};
 use super::suite::{
@@ -69,8 +69,8 @@ async fn conflicts_are_tried_again_and_then_a_failure() {
     let answers = erase(&*c, &[person(2), person(3)]).await.unwrap();
     let failure = answers[0].as_ref().unwrap_err();
     assert_eq!(
-        (failure.reason, failure.perhaps_done),
-        (Reason::Locked, true)
+        (failure.reason, failure.maybe_applied),
+        (FailureReason::Locked, true)
     );
     assert!(answers[1].is_ok());
 }
@@ -86,31 +86,31 @@ async fn one_person_whose_documents_stay_doesnt_keep_the_others() {
         assert_eq!(answer.is_err(), n == 4, "{n}: {answer:?}");
     }
     let failure = answers[4].as_ref().unwrap_err();
-    assert_eq!(failure.reason, Reason::Refused);
+    assert_eq!(failure.reason, FailureReason::Refused);
     assert_eq!(fake.left(), [5]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn odd_answers_are_failures_of_the_target() {
-    let cases: [(Reason, Odd); 9] = [
-        (Reason::Credentials, |_| Some((401, "Unauthorized".into()))),
-        (Reason::Protocol, |_| Some((200, "<html>".into()))),
-        (Reason::Protocol, |_| Some((200, "[]".into()))),
-        (Reason::Protocol, |_| Some((302, String::new()))),
-        (Reason::Unreachable, |_| Some((503, "{}".into()))),
-        (Reason::Unreachable, |_| {
+    let cases: [(FailureReason, Odd); 9] = [
+        (FailureReason::Credentials, |_| Some((401, "Unauthorized".into()))),
+        (FailureReason::Protocol, |_| Some((200, "<html>".into()))),
+        (FailureReason::Protocol, |_| Some((200, "[]".into()))),
+        (FailureReason::Protocol, |_| Some((302, String::new()))),
+        (FailureReason::Unreachable, |_| Some((503, "{}".into()))),
+        (FailureReason::Unreachable, |_| {
             Some((429, r#"{"error": "busy"}"#.into()))
         }),
-        (Reason::Missing, |_| {
+        (FailureReason::Missing, |_| {
             let error = r#"{"error": {"type": "index_not_found_exception", "reason": "7301994"}}"#;
             Some((404, error.into()))
         }),
-        (Reason::Unreachable, |asked| {
+        (FailureReason::Unreachable, |asked| {
             let shards =
                 r#"{"timed_out": false, "_shards": {"total": 2, "successful": 1, "failed": 1}}"#;
             asked.line.contains("_search").then(|| (200, shards.into()))
         }),
-        (Reason::Unreachable, |asked| {
+        (FailureReason::Unreachable, |asked| {
             let shards = r#"{"_shards": {"total": 2, "successful": 1, "failed": 1}}"#;
             asked
                 .line
@@ -147,8 +147,8 @@ async fn a_deletion_that_takes_too_long_is_cancelled() {
     let c = fake.connector(Limits { answer, ..LIMITS });
     let failure = erase(&*c, &[person(1)]).await.unwrap_err();
     assert_eq!(
-        (failure.reason, failure.perhaps_done),
-        (Reason::Timeout, true)
+        (failure.reason, failure.maybe_applied),
+        (FailureReason::Timeout, true)
     );
     let last = paths(&fake).pop();
     assert_eq!(last.as_deref(), Some("POST /below/_tasks/n:7/_cancel"));
@@ -162,7 +162,7 @@ async fn a_silent_server_costs_a_bounded_time() {
     let c = fake.connector(Limits { whole, ..LIMITS });
     let begun = Instant::now();
     let failure = probe(&*c, &[person(1)], &[]).await.unwrap_err();
-    assert_eq!(failure.reason, Reason::Timeout);
+    assert_eq!(failure.reason, FailureReason::Timeout);
     assert!(begun.elapsed() < LIMITS.answer);
 }
 
@@ -187,7 +187,7 @@ async fn nothing_is_tried_in_a_read_only_index() {
     let c = fake.connector(LIMITS);
     let answers = c.erase(&subjects(&[person(1), person(2)])).await.unwrap();
     let failure = answers[0].as_ref().unwrap_err();
-    assert_eq!(failure.reason, Reason::Refused);
+    assert_eq!(failure.reason, FailureReason::Refused);
     assert!(
         failure.detail.contains("flood-stage watermark"),
         "{failure}"
@@ -199,8 +199,8 @@ async fn nothing_is_tried_in_a_read_only_index() {
             .any(|path| path.contains("_delete_by_query"))
     );
     let findings = c.check().await.unwrap();
-    let weights: Vec<Weight> = findings.iter().map(|f| f.weight).collect();
-    assert_eq!(weights, [Weight::Fails, Weight::Advice], "{findings:?}");
+    let weights: Vec<Severity> = findings.iter().map(|f| f.severity).collect();
+    assert_eq!(weights, [Severity::Blocking, Severity::Advice], "{findings:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -216,7 +216,7 @@ async fn what_a_user_may_not_is_found_before_anybody_asks() {
             .then(|| (403, error.into()))
     });
     let findings = c.check().await.unwrap();
-    assert_eq!(findings[0].weight, Weight::Fails);
+    assert_eq!(findings[0].severity, Severity::Blocking);
     assert!(
         findings[0].detail.contains("is not authorized"),
         "{findings:?}"
@@ -249,7 +249,7 @@ async fn documents_are_handed_on_in_portions_that_fit() {
     }
     fake.plant(1, 1, 17 << 20);
     let failure = export(&*c, &person(1), 9).await.0.unwrap_err();
-    assert_eq!(failure.reason, Reason::Refused);
+    assert_eq!(failure.reason, FailureReason::Refused);
     assert!(failure.detail.contains("16 MiB"), "{failure}");
 }
 
@@ -265,5 +265,5 @@ async fn a_portion_that_is_missing_isnt_the_end() {
     });
     let c = fake.connector(LIMITS);
     let failure = export(&*c, &person(1), 999).await.0.unwrap_err();
-    assert_eq!(failure.reason, Reason::Protocol);
+    assert_eq!(failure.reason, FailureReason::Protocol);
 }

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use domicile::connectors::{Presence, Reason};
-use domicile::ledger::model::{Finding, Identifiers, Weight};
+use domicile::connectors::{Presence, FailureReason};
+use domicile::ledger::model::{Finding, Identifiers, Severity};
 use serde_json::{Value, json};
 
 use super::opensearch::{OpenSearch, rule};
@@ -17,9 +17,9 @@ async fn refusal(world: &OpenSearch, index: &str, field: &str) -> String {
     let people = [person(1)];
     let failure = erase(&*c, &people).await.unwrap_err();
     assert_eq!(probe(&*c, &people, &[]).await.unwrap_err(), failure);
-    assert_eq!(failure.reason, Reason::Refused);
+    assert_eq!(failure.reason, FailureReason::Refused);
     let findings = c.check().await.unwrap();
-    assert_eq!(findings[0].weight, Weight::Fails);
+    assert_eq!(findings[0].severity, Severity::Blocking);
     assert_eq!(findings[0].detail, failure.detail);
     failure.detail
 }
@@ -53,7 +53,7 @@ async fn fields_of_every_kind_on_opensearch() {
             .contains("is not indexed")
     );
 
-    let found = async |field: &str, identifier: &str| -> Result<Presence, Reason> {
+    let found = async |field: &str, identifier: &str| -> Result<Presence, FailureReason> {
         let index = if field == "number" {
             "guessed"
         } else {
@@ -71,8 +71,8 @@ async fn fields_of_every_kind_on_opensearch() {
     assert_eq!(found("folded", "ada").await, Ok(Presence::StillThere));
     // A value longer than `ignore_above` is not indexed, and the `null_value` would match every
     // document whose value is null.
-    assert_eq!(found("short", "7301994001").await, Err(Reason::Identifier));
-    assert_eq!(found("small", "0").await, Err(Reason::Identifier));
+    assert_eq!(found("short", "7301994001").await, Err(FailureReason::Identifier));
+    assert_eq!(found("small", "0").await, Err(FailureReason::Identifier));
     for (field, nobody) in [("small", "99999999999"), ("small", "ada"), ("short", "1")] {
         let seen = found(field, nobody).await;
         assert!(matches!(seen, Ok(Presence::Absent { .. })), "{seen:?}");
@@ -116,12 +116,12 @@ async fn whatever_a_name_stands_for_on_opensearch() {
         .ask("POST", "/log-1/_doc?routing=7", &json!({"id": id}))
         .await;
     let by_alias = world.connector_with("part", &[rule("part", &[("id", "customerId")])]);
-    let of = |findings: Vec<Finding>| findings.iter().map(|f| f.weight).collect::<Vec<_>>();
+    let of = |findings: Vec<Finding>| findings.iter().map(|f| f.severity).collect::<Vec<_>>();
     assert_eq!(
         of(by_alias.check().await.unwrap()),
-        [Weight::LeavesOut, Weight::Advice]
+        [Severity::Omission, Severity::Advice]
     );
-    assert_eq!(of(c.check().await.unwrap()), [Weight::Advice]);
+    assert_eq!(of(c.check().await.unwrap()), [Severity::Advice]);
     let evidence = erased(&*c, &[person(1)]).await;
     assert_eq!(evidence[0].0["documents"]["log-*"], 1);
 }

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use domicile::api::rights_targets::IndexErasure;
-use domicile::connectors::Reason;
-use domicile::ledger::model::{Identifiers, Weight};
+use domicile::connectors::FailureReason;
+use domicile::ledger::model::{Identifiers, Severity};
 use serde_json::{Value, json};
 
 use super::opensearch::{OpenSearch, rule};
@@ -48,7 +48,7 @@ async fn one_leaves_a_chat_and_the_others_stay_on_opensearch() {
     ];
     let found = world.connector_with("deleting", &deleting);
     let found = found.check().await.unwrap();
-    let about = found.iter().filter(|f| f.weight == Weight::LeavesOut);
+    let about = found.iter().filter(|f| f.severity == Severity::Omission);
     let about: Vec<_> = about.filter_map(|f| f.about.as_deref()).collect();
     assert_eq!(about, ["household.members", "chat.members"], "{found:?}");
     assert!(!format!("{found:?}").contains("canary"));
@@ -60,7 +60,7 @@ async fn one_leaves_a_chat_and_the_others_stay_on_opensearch() {
     let c = world.connector_with("taking", &rules);
     let found = c.check().await.unwrap();
     assert!(
-        found.iter().all(|f| f.weight == Weight::Advice),
+        found.iter().all(|f| f.severity == Severity::Advice),
         "{found:?}"
     );
     let (_, pieces) = exported(&*c, &who(ADA)[0]).await;
@@ -116,7 +116,7 @@ async fn elements_are_told_apart_as_the_index_does_on_opensearch() {
     let c = world.connector_with("other", &[deals, clubs.clone()]);
     let found = c.check().await.unwrap();
     assert!(
-        found.iter().all(|f| f.weight == Weight::Advice),
+        found.iter().all(|f| f.severity == Severity::Advice),
         "{found:?}"
     );
     let people = [who("5"), who("Ada@X")].concat();
@@ -143,7 +143,7 @@ async fn elements_are_told_apart_as_the_index_does_on_opensearch() {
     let mut wrong = rule(index, &[("type", "email")]);
     wrong.only = [("parties.id".to_owned(), "customer".to_owned())].into();
     let failure = erase(&*world.connector_with("other", &[wrong]), &who("5")).await;
-    assert_eq!(failure.unwrap_err().reason, Reason::Refused);
+    assert_eq!(failure.unwrap_err().reason, FailureReason::Refused);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

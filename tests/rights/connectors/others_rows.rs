@@ -3,7 +3,7 @@
 
 use domicile::api::rights_targets::TableErasure;
 use domicile::connectors::Connector;
-use domicile::ledger::model::{Finding, Identifiers, Weight};
+use domicile::ledger::model::{Finding, Identifiers, Severity};
 use serde_json::json;
 
 use super::mysql::MariaDb;
@@ -36,27 +36,27 @@ fn rules(kind: Option<&str>) -> Vec<TableErasure> {
     vec![rule("users", "id", "customerId", &[]), versions]
 }
 
-async fn findings(c: &dyn Connector, weight: Weight) -> Vec<Finding> {
+async fn findings(c: &dyn Connector, weight: Severity) -> Vec<Finding> {
     let all = c.check().await.expect("the rule check succeeds");
-    all.into_iter().filter(|f| f.weight == weight).collect()
+    all.into_iter().filter(|f| f.severity == weight).collect()
 }
 
 /// Asserts that a rule without a type filter is reported, and that a rule with one erases only the
 /// subject's rows.
 async fn only_the_person_goes(c: impl Fn(Option<&str>) -> Box<dyn Connector>) {
-    let told = findings(&*c(None), Weight::LeavesOut).await;
+    let told = findings(&*c(None), Severity::Omission).await;
     assert_eq!(told.len(), 1, "{told:?}");
     assert_eq!(told[0].about.as_deref(), Some("versions.item_id"));
     let legacy = "the rule of versions leaves out which kind of thing item_id has the number of, so that the rows of others with the \
                   same number go, too, such as a product's: add only: {item_type: …} with what item_type is where it is a person";
-    assert!(told[0].is_called(legacy), "{told:?}");
+    assert!(told[0].matches_acceptance(legacy), "{told:?}");
     assert!(
         told[0].detail.contains("Add `only: {item_type: …}`"),
         "{told:?}"
     );
 
     let c = c(Some("User"));
-    assert_eq!(findings(&*c, Weight::LeavesOut).await, []);
+    assert_eq!(findings(&*c, Severity::Omission).await, []);
     let (_, pieces) = exported(&*c, &una()[0]).await;
     let versions = pieces.iter().filter_map(|piece| match piece {
         Piece::Record(table, record) if table == "versions" => Some(&record["name"]),
@@ -105,7 +105,7 @@ async fn a_kind_may_be_a_number_or_an_enum() {
     let tags = || rule("tags", "object_id", "customerId", &[]);
     let people = || rule("people", "id", "customerId", &[]);
     let c = w.by(vec![people(), tags(), notes.clone()]);
-    let told = findings(&*c, Weight::LeavesOut).await;
+    let told = findings(&*c, Severity::Omission).await;
     let about: Vec<_> = told.iter().filter_map(|f| f.about.as_deref()).collect();
     assert_eq!(about, ["tags.object_id", "notes.owner_id"]);
     let c = w.by(vec![
@@ -113,13 +113,13 @@ async fn a_kind_may_be_a_number_or_an_enum() {
         only(tags(), "content_type_id", "7"),
         only(notes, "owner_kind", "person"),
     ]);
-    assert_eq!(findings(&*c, Weight::LeavesOut).await, []);
+    assert_eq!(findings(&*c, Severity::Omission).await, []);
     let evidence = erased(&*c, &una()).await;
     assert_eq!(taken(&evidence[0]), ["notes 1", "people 1", "tags 1"]);
     let left = "SELECT string_agg(x, ', ') FROM (SELECT tag FROM tags UNION ALL SELECT note FROM notes) AS t (x)";
     assert_eq!(w.server.value(left).await, "a chair's, a chair's");
     let wrong = only(tags(), "content_type_id", "User");
-    let told = findings(&*w.by(vec![wrong]), Weight::Fails).await;
+    let told = findings(&*w.by(vec![wrong]), Severity::Blocking).await;
     assert!(
         told[0]
             .detail
@@ -135,7 +135,7 @@ async fn a_kind_that_no_row_has_is_told_of() {
         "{VERSIONS}; INSERT INTO versions SELECT id + 10 * n, item_type, item_id FROM versions, generate_series(1, 20) AS n; ANALYZE versions"
     ))
     .await;
-    let told = findings(&*w.by(rules(Some("Users"))), Weight::Advice).await;
+    let told = findings(&*w.by(rules(Some("Users"))), Severity::Advice).await;
     assert!(
         told.iter().any(|f| f
             .detail
@@ -143,7 +143,7 @@ async fn a_kind_that_no_row_has_is_told_of() {
         "{told:?}"
     );
     assert_eq!(
-        findings(&*w.by(rules(Some("User"))), Weight::Advice).await,
+        findings(&*w.by(rules(Some("User"))), Severity::Advice).await,
         []
     );
 }
@@ -155,7 +155,7 @@ async fn other_tables_with_several_kinds_are_asked_for_with_their_kind() {
         "{VERSIONS}; CREATE TABLE comments (item_type text, item_id int, text text); CREATE TABLE stock (item_id int, pieces int)"
     ))
     .await;
-    let told = findings(&*w.by(rules(Some("User"))), Weight::LeavesOut).await;
+    let told = findings(&*w.by(rules(Some("User"))), Severity::Omission).await;
     assert_eq!(told.len(), 1, "{told:?}");
     assert_eq!(told[0].about.as_deref(), Some("comments"));
     assert!(
@@ -177,7 +177,7 @@ async fn other_people_in_rows_that_go_along_are_told_of() {
         "erasing a row of users also deletes the rows of messages that refer to it, even if ";
     let users = || rule("users", "email", "email", &[]);
     let w = world(&format!("{schema}; GRANT SELECT ON messages TO \"{ROLE}\"")).await;
-    let told = findings(&*w.by(vec![users()]), Weight::Advice).await;
+    let told = findings(&*w.by(vec![users()]), Severity::Advice).await;
     assert!(told.iter().any(|f| f.detail.starts_with(words)), "{told:?}");
 
     // On MariaDB, list `messages` too, because the worker's user normally sees only the listed
@@ -188,6 +188,6 @@ async fn other_people_in_rows_that_go_along_are_told_of() {
         follow: [("sender".to_owned(), "users".to_owned())].into(),
         ..TableErasure::default()
     };
-    let told = findings(&*w.by(vec![users(), messages]), Weight::Advice).await;
+    let told = findings(&*w.by(vec![users(), messages]), Severity::Advice).await;
     assert!(told.iter().any(|f| f.detail.starts_with(words)), "{told:?}");
 }

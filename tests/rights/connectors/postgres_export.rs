@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use domicile::api::rights_targets::TableErasure;
-use domicile::connectors::{ExportWriter, Failure, Reason, Subject};
-use domicile::ledger::model::{Finding, Identifiers, Weight};
+use domicile::connectors::{ExportWriter, TargetError, FailureReason, Subject};
+use domicile::ledger::model::{Finding, Identifiers, Severity};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
@@ -184,7 +184,7 @@ struct Meddler<'w> {
 }
 
 impl ExportWriter for Meddler<'_> {
-    fn record<'a>(&'a mut self, _: &'a str, _: &'a Value) -> BoxFuture<'a, Result<(), Failure>> {
+    fn record<'a>(&'a mut self, _: &'a str, _: &'a Value) -> BoxFuture<'a, Result<(), TargetError>> {
         async {
             if self.records.fetch_add(1, Ordering::Relaxed) == 0 {
                 self.world
@@ -197,11 +197,11 @@ impl ExportWriter for Meddler<'_> {
         .boxed()
     }
 
-    fn file<'a>(&'a mut self, _: &'a str) -> BoxFuture<'a, Result<(), Failure>> {
+    fn file<'a>(&'a mut self, _: &'a str) -> BoxFuture<'a, Result<(), TargetError>> {
         async { Ok(()) }.boxed()
     }
 
-    fn bytes<'a>(&'a mut self, _: &'a [u8]) -> BoxFuture<'a, Result<(), Failure>> {
+    fn bytes<'a>(&'a mut self, _: &'a [u8]) -> BoxFuture<'a, Result<(), TargetError>> {
         async { Ok(()) }.boxed()
     }
 }
@@ -240,10 +240,10 @@ async fn a_column_that_may_not_be_read_isnt_left_out() {
     erased(&*c, &[id("eva")]).await;
     let (answer, _) = export(&*c, &id("eva"), usize::MAX).await;
     let failure = answer.unwrap_err();
-    assert_eq!(failure.reason, Reason::Refused);
+    assert_eq!(failure.reason, FailureReason::Refused);
     assert!(failure.detail.contains("secret.note"), "{failure}");
     // The rule check reports the column before any request arrives.
     let findings = c.check().await.unwrap();
-    let told = |f: &&Finding| f.weight == Weight::Advice && f.detail.contains("secret.note");
+    let told = |f: &&Finding| f.severity == Severity::Advice && f.detail.contains("secret.note");
     assert_eq!(findings.iter().filter(told).count(), 1, "{findings:?}");
 }

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use domicile::api::rights_targets::TableErasure;
-use domicile::connectors::{Limits, Presence, Reason};
-use domicile::ledger::model::{Identifiers, Weight};
+use domicile::connectors::{Limits, Presence, FailureReason};
+use domicile::ledger::model::{Identifiers, Severity};
 
 use super::postgres::{Postgres, rule, taken, target, world};
 use super::suite::{LIMITS, World, erase, erased, identifiers, probe, proven};
@@ -88,10 +88,10 @@ async fn a_row_of_somebody_else_that_refers_is_said() {
     let answers = erase(&*c, &[id("1"), id("3")]).await.unwrap();
     let failure = answers[0].as_ref().unwrap_err();
     assert!(
-        failure.reason == Reason::Refused && failure.detail.contains("public.self"),
+        failure.reason == FailureReason::Refused && failure.detail.contains("public.self"),
         "{failure}"
     );
-    assert!(!failure.perhaps_done);
+    assert!(!failure.maybe_applied);
     assert!(answers[1].is_ok());
     let evidence = erased(&*c, &[id("1"), id("2")]).await;
     assert_eq!(evidence.iter().map(Postgres::removed).sum::<u64>(), 2);
@@ -203,7 +203,7 @@ async fn rows_of_others_only_let_go() {
     ];
     let fails = async |rules: &[TableErasure]| -> Vec<String> {
         let findings = w.by(rules.to_vec()).check().await.unwrap();
-        let fails = findings.into_iter().filter(|f| f.weight == Weight::Fails);
+        let fails = findings.into_iter().filter(|f| f.severity == Severity::Blocking);
         fails.map(|f| f.detail).collect()
     };
     let person =
@@ -211,7 +211,7 @@ async fn rows_of_others_only_let_go() {
     let answers = erase(&*w.by(rules.clone()), &[person("0", "7")])
         .await
         .unwrap();
-    assert_eq!(answers[0].as_ref().unwrap_err().reason, Reason::Refused);
+    assert_eq!(answers[0].as_ref().unwrap_err().reason, FailureReason::Refused);
     let told = fails(&rules).await;
     assert_eq!(told.len(), 2, "{told:?}");
     for (column, table) in [("again", "purchase"), ("seller", "seller")] {
@@ -284,7 +284,7 @@ async fn a_row_that_nothing_would_lead_to_any_more_isnt_left_behind() {
         let c = w.by(rules.clone());
         let answers = erase(&*c, &[id("1"), id("3")]).await.unwrap();
         let failure = answers[0].as_ref().unwrap_err();
-        assert_eq!(failure.reason, Reason::StillThere);
+        assert_eq!(failure.reason, FailureReason::StillThere);
         assert!(
             failure.detail.contains("rows of ticket were not erased"),
             "{failure}"

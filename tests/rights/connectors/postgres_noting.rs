@@ -2,7 +2,7 @@
 //! can re-apply it, and the request stays open until the entry is archived.
 
 use domicile::connectors::Presence;
-use domicile::ledger::erased::Erased;
+use domicile::ledger::erased::ErasureJournalEntry;
 use domicile::shared::sealing::{KeyPair, Keys};
 
 use super::postgres::{rule, world};
@@ -47,12 +47,12 @@ async fn a_request_waits_until_the_backups_have_whom_it_erased() {
         .query_one("SELECT sealed FROM domicile.erased", &[])
         .await;
     let keys = Keys::new([key.private()]).unwrap();
-    let noted = Erased::open(&keys, row.unwrap().get(0)).unwrap();
+    let noted = ErasureJournalEntry::decrypt(&keys, row.unwrap().get(0)).unwrap();
     assert_eq!(noted.rules, rules);
     // The entry has only the identifiers that the rules need, and includes subjects who had no
     // rows.
     assert_eq!(
-        noted.people,
+        noted.subjects,
         ["eva", "nobody"].map(|id| identifiers(&[("id", id)]))
     );
     let seen = probe(&*c, &people, &evidence).await.unwrap();

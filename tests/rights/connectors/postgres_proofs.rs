@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use domicile::connectors::{Connector, Failure, Limits, Presence, Reason, connect_within};
+use domicile::connectors::{Connector, TargetError, Limits, Presence, FailureReason, connect_within};
 use domicile::ledger::model::{Evidence, Identifiers};
 use nix::sys::signal::Signal;
 
@@ -28,7 +28,7 @@ fn id(value: &str) -> Identifiers {
 }
 
 /// Asserts that the erasure and the probe fail with the same error, and returns that error.
-async fn refused(c: &dyn Connector, who: &Identifiers) -> Failure {
+async fn refused(c: &dyn Connector, who: &Identifiers) -> TargetError {
     let who = std::slice::from_ref(who);
     let failure = erase(c, who).await.expect_err("erasing is refused");
     let probed = probe(c, who, &[]).await.expect_err("probing is refused");
@@ -51,53 +51,53 @@ async fn what_cant_be_seen_whole_is_refused() {
     for (rule, reason, words) in [
         (
             rule("hidden", "id", "id", &[]),
-            Reason::Refused,
+            FailureReason::Refused,
             "BYPASSRLS",
         ),
         (
             rule("blind", "id", "id", &[]),
-            Reason::Refused,
+            FailureReason::Refused,
             "GRANT SELECT",
         ),
         (
             rule("kept", "id", "id", &[]),
-            Reason::Refused,
+            FailureReason::Refused,
             "GRANT DELETE",
         ),
         (
             rule("seen", "id", "id", &[]),
-            Reason::Refused,
+            FailureReason::Refused,
             "seen is a view",
         ),
-        (rule("photos", "id", "id", &[]), Reason::Refused, "bytea"),
+        (rule("photos", "id", "id", &[]), FailureReason::Refused, "bytea"),
         (
             rule("must", "id", "id", &["name"]),
-            Reason::Refused,
+            FailureReason::Refused,
             "NOT NULL",
         ),
         (
             rule("closed.t", "id", "id", &[]),
-            Reason::Refused,
+            FailureReason::Refused,
             "GRANT USAGE",
         ),
         (
             rule("nothing", "id", "id", &[]),
-            Reason::Missing,
+            FailureReason::Missing,
             "no table nothing in schema public",
         ),
         (
             rule("Base", "id", "id", &[]),
-            Reason::Missing,
+            FailureReason::Missing,
             "no table Base",
         ),
         (
             rule("base", "Id", "id", &[]),
-            Reason::Missing,
+            FailureReason::Missing,
             "no column Id",
         ),
         (
             rule("nowhere.base", "id", "id", &[]),
-            Reason::Missing,
+            FailureReason::Missing,
             "schema nowhere",
         ),
     ] {
@@ -165,7 +165,7 @@ async fn an_unlisted_table_that_refers_is_named() {
     let before = w.everything().await;
     let answers = erase(&*w.connector(), &people).await.unwrap();
     let failure = answers[0].as_ref().unwrap_err();
-    assert_eq!(failure.reason, Reason::Refused);
+    assert_eq!(failure.reason, FailureReason::Refused);
     assert!(
         failure.detail.contains("rows of shop.disputes still refer"),
         "{failure}"
@@ -193,7 +193,7 @@ async fn what_turns_a_delete_into_nothing_is_caught() {
     let c = w.by(vec![rule("r", "id", "id", &[])]);
     assert_eq!(
         erase(&*c, &[id("1")]).await.unwrap_err().reason,
-        Reason::Refused
+        FailureReason::Refused
     );
 }
 
@@ -240,7 +240,7 @@ async fn a_locked_row_holds_up_only_its_person() {
     for (n, answer) in answers.iter().enumerate() {
         match answer {
             Ok(_) => assert_ne!(n, 5),
-            Err(failure) => assert_eq!((n, failure.reason), (5, Reason::Locked)),
+            Err(failure) => assert_eq!((n, failure.reason), (5, FailureReason::Locked)),
         }
     }
     lock.rollback().await.unwrap();
@@ -256,7 +256,7 @@ async fn a_locked_row_holds_up_only_its_person() {
     assert!(
         answers
             .iter()
-            .all(|a| a.as_ref().is_err_and(|f| f.reason == Reason::Locked))
+            .all(|a| a.as_ref().is_err_and(|f| f.reason == FailureReason::Locked))
     );
     assert!(
         begun.elapsed() < limits.halving + limits.answer,
@@ -265,12 +265,12 @@ async fn a_locked_row_holds_up_only_its_person() {
     );
     assert_eq!(
         probe(&*c, &people, &[]).await.unwrap_err().reason,
-        Reason::Locked
+        FailureReason::Locked
     );
 }
 
 /// Returns the evidence and the residue period, in days, of a probe result that must be `Absent`.
-fn gone(seen: &Result<Presence, Failure>) -> (&Evidence, i64) {
+fn gone(seen: &Result<Presence, TargetError>) -> (&Evidence, i64) {
     let Ok(Presence::Absent {
         evidence,
         bounded: Some(until),
@@ -413,8 +413,8 @@ async fn nothing_is_erased_before_the_quorum_has_it() {
         "SELECT count(pg_cancel_backend(pid)) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
     let cancelled = async || w.server.value(waiting).await != "0";
     let failure = erase(&*c, &people).await.unwrap_err();
-    assert_eq!(failure.reason, Reason::Timeout);
-    assert!(failure.perhaps_done);
+    assert_eq!(failure.reason, FailureReason::Timeout);
+    assert!(failure.maybe_applied);
     // If the wait for the standby is canceled, PostgreSQL treats the commit as successful. The rows
     // are gone on the primary, but a failover would bring them back. The next erasure must
     // therefore wait for the standby even though it finds no rows.
@@ -422,15 +422,15 @@ async fn nothing_is_erased_before_the_quorum_has_it() {
     until("the rows are gone", async || w.left(&people[0]).await == 0).await;
     assert_eq!(
         erase(&*c, &people).await.unwrap_err().reason,
-        Reason::Timeout
+        FailureReason::Timeout
     );
     until("a commit waits", cancelled).await;
     // A cancellation while the connector is still waiting for the commit is not a success either.
     let (answer, _) = tokio::join!(erase(&*c, &people), until("a commit waits", cancelled));
     let failure = answer.unwrap_err();
-    assert_eq!(failure.reason, Reason::Timeout);
+    assert_eq!(failure.reason, FailureReason::Timeout);
     assert!(failure.detail.contains("was canceled"), "{failure}");
-    assert!(failure.perhaps_done);
+    assert!(failure.maybe_applied);
     standby.signal(Signal::SIGCONT);
     let evidence = erased(&*c, &people).await;
     proven(&*c, &people, &evidence).await;
@@ -453,7 +453,7 @@ async fn another_system_proves_nothing() {
         .await
         .unwrap();
     let failure = seen[0].as_ref().unwrap_err();
-    assert_eq!(failure.reason, Reason::Protocol);
+    assert_eq!(failure.reason, FailureReason::Protocol);
     assert!(
         failure.detail.contains("system identifier differs"),
         "{failure}"
@@ -476,7 +476,7 @@ async fn a_system_from_before_the_erasure_proves_nothing() {
         .await
         .unwrap();
     let failure = seen[0].as_ref().unwrap_err();
-    assert_eq!(failure.reason, Reason::Protocol);
+    assert_eq!(failure.reason, FailureReason::Protocol);
     assert!(failure.detail.contains("is behind"), "{failure}");
 }
 
@@ -500,11 +500,11 @@ async fn a_database_by_url() {
     let tls = format!("postgresql://tls:p%40ss@{at}");
     write_url(dir.path(), "shop", &format!("{tls}?sslmode=disable"));
     let failure = erase(&*connector(), &people).await.unwrap_err();
-    assert_eq!(failure.reason, Reason::Credentials, "{failure}");
+    assert_eq!(failure.reason, FailureReason::Credentials, "{failure}");
     // The test CA is not among the public roots.
     write_url(dir.path(), "shop", &format!("{tls}?sslmode=require"));
     let failure = erase(&*connector(), &people).await.unwrap_err();
-    assert_eq!(failure.reason, Reason::Credentials, "{failure}");
+    assert_eq!(failure.reason, FailureReason::Credentials, "{failure}");
     std::fs::copy(w.tls.path().join("ca.crt"), dir.path().join("shop/ca.crt")).unwrap();
     for url in [&tls, &format!("{tls}?sslmode=verify-full")] {
         write_url(dir.path(), "shop", url);
@@ -527,17 +527,17 @@ async fn a_database_by_url() {
     );
     let failure = erase(&*connector(), &people).await.unwrap_err();
     assert!(
-        matches!(failure.reason, Reason::Credentials | Reason::Unreachable),
+        matches!(failure.reason, FailureReason::Credentials | FailureReason::Unreachable),
         "{failure}"
     );
     write_url(dir.path(), "shop", &tls.replace("p%40ss", "geheim"));
     let failure = erase(&*connector(), &people).await.unwrap_err();
-    assert_eq!(failure.reason, Reason::Credentials, "{failure}");
+    assert_eq!(failure.reason, FailureReason::Credentials, "{failure}");
     assert!(!failure.detail.contains("geheim"), "{failure}");
     write_url(dir.path(), "shop", &tls.replace("/app", "/nothing"));
     assert_eq!(
         erase(&*connector(), &people).await.unwrap_err().reason,
-        Reason::Missing
+        FailureReason::Missing
     );
     write_url(
         dir.path(),

@@ -6,7 +6,7 @@
 //! check.
 
 use domicile::api::rights_targets::{Comparison, Likeness, TableErasure};
-use domicile::connectors::{Connector, Reason};
+use domicile::connectors::{Connector, FailureReason};
 use domicile::ledger::model::{Evidence, Identifiers};
 
 use super::postgres::{Postgres, rule, taken, world};
@@ -313,7 +313,7 @@ async fn a_person_may_have_several_addresses() {
     let many = (0..11).flat_map(|n| [("id", n.to_string()), ("tenant", n.to_string())]);
     let answers = erase(&*c, &[many.collect(), id("x")]).await.unwrap();
     let failure = answers[0].as_ref().unwrap_err();
-    assert_eq!(failure.reason, Reason::Identifier);
+    assert_eq!(failure.reason, FailureReason::Identifier);
     assert!(failure.detail.contains("121 combinations"), "{failure}");
 }
 
@@ -444,7 +444,7 @@ async fn an_index_that_may_miss_somebody_is_no_proof() {
     .await;
     let c = w.by(vec![rule("people", "id", "id", &[])]);
     let failure = erase(&*c, &[id("eva")]).await.unwrap_err();
-    assert_eq!(failure.reason, Reason::Refused);
+    assert_eq!(failure.reason, FailureReason::Refused);
     let cure = "ALTER COLLATION pg_catalog.\"und-x-icu\" REFRESH VERSION";
     assert!(failure.detail.ends_with(cure), "{failure}");
     erased(

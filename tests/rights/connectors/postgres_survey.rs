@@ -3,7 +3,7 @@
 
 use domicile::api::rights_targets::TableErasure;
 use domicile::connectors::{Connector, Presence};
-use domicile::ledger::model::{Finding, Weight};
+use domicile::ledger::model::{Finding, Severity};
 use serde_json::json;
 
 use super::postgres::{Postgres, rule};
@@ -28,8 +28,8 @@ async fn findings(c: &dyn Connector) -> Vec<Finding> {
     c.check().await.expect("the rule check succeeds")
 }
 
-fn of(weight: Weight, findings: &[Finding]) -> Vec<&str> {
-    let of = findings.iter().filter(|f| f.weight == weight);
+fn of(weight: Severity, findings: &[Finding]) -> Vec<&str> {
+    let of = findings.iter().filter(|f| f.severity == weight);
     of.map(|f| f.detail.as_str()).collect()
 }
 
@@ -186,7 +186,7 @@ async fn what_will_fail_is_said_before_and_what_is_said_helps() {
         let c = w.by(mistake.rules);
         let people = [identifiers(&[("id", "7")])];
         let before = findings(&*c).await;
-        let fails = of(Weight::Fails, &before);
+        let fails = of(Severity::Blocking, &before);
         let told = fails.iter().find(|f| f.contains(words));
         let told = told.unwrap_or_else(|| panic!("{words}: {before:?}"));
         let erased = erase(&*c, &people).await;
@@ -204,7 +204,7 @@ async fn what_will_fail_is_said_before_and_what_is_said_helps() {
             .unwrap_or_else(|| &told[told.find("ALTER").expect("a statement")..]);
         w.server.sql(cure).await;
         let after = findings(&*c).await;
-        assert_eq!(of(Weight::Fails, &after), [] as [&str; 0], "{cure}");
+        assert_eq!(of(Severity::Blocking, &after), [] as [&str; 0], "{cure}");
         let erased = erase(&*c, &people).await.expect(words);
         assert!(erased[0].is_ok(), "{words}: {erased:?}");
     }
@@ -245,8 +245,8 @@ async fn what_the_rules_leave_out_is_named() {
         rule("pets", "number", "chip", &[]),
     ]);
     let all = findings(&*c).await;
-    assert_eq!(of(Weight::Fails, &all), [] as [&str; 0]);
-    let left_out = of(Weight::LeavesOut, &all);
+    assert_eq!(of(Severity::Blocking, &all), [] as [&str; 0]);
+    let left_out = of(Severity::Omission, &all);
     let expected = [
         "materialized view letters retains data from people",
         "materialized view years retains data from people",
@@ -285,7 +285,7 @@ async fn other_databases_of_a_store_are_named() {
     }
     let all = findings(&*c).await;
     assert_eq!(all.len(), 1, "{all:?}");
-    assert!(all[0].weight == Weight::LeavesOut && all[0].is_called("database billing"));
+    assert!(all[0].severity == Severity::Omission && all[0].matches_acceptance("database billing"));
     // If the target is itself a declared database, the store's other databases are left to other
     // targets.
     w.server
@@ -320,7 +320,7 @@ async fn nothing_is_said_where_nothing_is_wrong() {
         rule("shop.staff", "id", "personId", &[]),
     ]);
     let all = findings(&*c).await;
-    let missing = of(Weight::Fails, &all);
+    let missing = of(Severity::Blocking, &all);
     assert!(missing[0].contains("no table guests in schema public"));
     assert!(missing[1].contains("no table staff in schema shop"));
 }
@@ -355,7 +355,7 @@ async fn a_listed_materialized_view_is_gone_when_it_is_refreshed() {
     ]);
     let all = findings(&*c).await;
     assert_eq!(all.len(), 1, "{all:?}");
-    assert!(all[0].weight == Weight::Advice && all[0].detail.contains("letters"));
+    assert!(all[0].severity == Severity::Advice && all[0].detail.contains("letters"));
     let people = [identifiers(&[("id", "7")])];
     let evidence = erased(&*c, &people).await;
     assert_eq!(evidence[0].0["rows"], json!({"letters": 0, "people": 1}));
@@ -373,5 +373,5 @@ async fn a_listed_materialized_view_is_gone_when_it_is_refreshed() {
     assert_eq!(evidence[0].0["rows"], json!({"letters": 0}));
     let c = w.by(vec![rule("letters", "id", "id", &["name"])]);
     let all = findings(&*c).await;
-    assert!(of(Weight::Fails, &all)[0].contains("whose columns cannot be cleared"));
+    assert!(of(Severity::Blocking, &all)[0].contains("whose columns cannot be cleared"));
 }

@@ -6,7 +6,7 @@ mod model;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use domicile::ledger::model::{Evidence, Finding, Weight};
+use domicile::ledger::model::{Evidence, Finding, Severity};
 use serde_json::{Value, json};
 use tokio_postgres::Client;
 
@@ -101,7 +101,7 @@ async fn check(world: &Postgres, admin: &Client, model: &Model) -> Result<Verdic
     let findings = connector.check().await.unwrap();
     let is_complete = findings
         .iter()
-        .all(|finding| finding.weight == Weight::Advice);
+        .all(|finding| finding.severity == Severity::Advice);
     if is_complete {
         let (evidence, pieces) = exported(&*connector, &subject[0]).await;
         check_export(model, &evidence, &pieces)?;

@@ -4,8 +4,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use domicile::connectors::{Connector, Limits, Presence, Reason, connect_within};
-use domicile::ledger::model::Weight;
+use domicile::connectors::{Connector, Limits, Presence, FailureReason, connect_within};
+use domicile::ledger::model::Severity;
 
 use super::redis::{KEYS, Redis, Server, all_keys, target, write_url};
 use super::suite::{LIMITS, World, erase, erased, identifiers, person, probe, proven};
@@ -49,7 +49,7 @@ async fn an_identifier_that_could_be_two_people_erases_neither() {
     let both = identifiers(&[("customerId", "12:a"), ("email", "b@example.org")]);
     let answers = erase(&*world.connector(), &[both]).await.unwrap();
     let failure = answers[0].as_ref().unwrap_err();
-    assert_eq!(failure.reason, Reason::Identifier);
+    assert_eq!(failure.reason, FailureReason::Identifier);
     assert!(!failure.detail.contains("12:a"), "{failure}");
     assert_eq!(world.everything().await, before);
 }
@@ -71,7 +71,7 @@ async fn a_cluster_is_refused() {
         erase(&*c, &[person(1)]).await.unwrap_err(),
         probe(&*c, &[person(1)], &[]).await.unwrap_err(),
     ] {
-        assert_eq!(failure.reason, Reason::Refused);
+        assert_eq!(failure.reason, FailureReason::Refused);
         assert!(failure.detail.contains("cluster"), "{failure}");
     }
 }
@@ -87,7 +87,7 @@ async fn a_server_that_was_restarted_proves_nothing_of_before() {
     world.down().await;
     world.up().await;
     let seen = probe(&*c, &people, &evidence).await.unwrap();
-    assert_eq!(seen[0].as_ref().unwrap_err().reason, Reason::Protocol);
+    assert_eq!(seen[0].as_ref().unwrap_err().reason, FailureReason::Protocol);
     let evidence = erased(&*c, &people).await;
     proven(&*c, &people, &evidence).await;
 }
@@ -114,12 +114,12 @@ async fn a_walk_has_an_end() {
     )
     .unwrap();
     let failure = erase(&*c, &[person(1)]).await.unwrap_err();
-    assert_eq!(failure.reason, Reason::Timeout);
+    assert_eq!(failure.reason, FailureReason::Timeout);
     // Keys without a wildcard were deleted before the scan started.
-    assert!(failure.perhaps_done);
+    assert!(failure.maybe_applied);
     assert_eq!(
         probe(&*c, &[person(1)], &[]).await.unwrap_err().reason,
-        Reason::Timeout
+        FailureReason::Timeout
     );
 }
 
@@ -140,21 +140,21 @@ async fn what_the_url_may_be() {
         write_url(dir, "cache", bad);
         let failure = erase(&*world.connector(), &people).await.unwrap_err();
         assert!(
-            matches!(failure.reason, Reason::Credentials | Reason::Unreachable),
+            matches!(failure.reason, FailureReason::Credentials | FailureReason::Unreachable),
             "{bad}: {failure}"
         );
         assert!(!failure.detail.contains("geheim"), "{failure}");
     }
     std::fs::remove_file(dir.join("cache/url")).unwrap();
     let failure = erase(&*world.connector(), &people).await.unwrap_err();
-    assert_eq!(failure.reason, Reason::Credentials);
+    assert_eq!(failure.reason, FailureReason::Credentials);
     assert!(failure.detail.contains("cache/url"), "{failure}");
     // A TLS URL for a server without TLS.
     let plain = world.server.url().replace("redis://", "rediss://");
     write_url(dir, "cache", &plain);
     let failure = erase(&*world.connector(), &people).await.unwrap_err();
     assert!(
-        matches!(failure.reason, Reason::Unreachable | Reason::Credentials),
+        matches!(failure.reason, FailureReason::Unreachable | FailureReason::Credentials),
         "{failure}"
     );
     world.mend();
@@ -202,15 +202,15 @@ async fn what_the_user_may_not_do_is_found_before_anybody_asks() {
     let c = world.connector();
     let findings = async || {
         let findings = c.check().await.unwrap();
-        findings.into_iter().map(|f| (f.weight, f.detail))
+        findings.into_iter().map(|f| (f.severity, f.detail))
     };
     assert_eq!(findings().await.count(), 0);
     let rights = ["+info", "+unlink", "+exists"];
     world.server.user_with("~session:*", &rights).await;
     let (found, advice): (Vec<_>, Vec<_>) = findings()
         .await
-        .partition(|(weight, _)| *weight == Weight::Fails);
-    let [(Weight::Advice, reading)] = &advice[..] else {
+        .partition(|(weight, _)| *weight == Severity::Blocking);
+    let [(Severity::Advice, reading)] = &advice[..] else {
         panic!("{advice:?}");
     };
     assert!(reading.contains("TYPE, GETRANGE, HSCAN"), "{reading}");
@@ -268,7 +268,7 @@ async fn a_rule_that_takes_other_kinds_along_is_told_when_it_is_applied() {
     let [finding] = findings.as_slice() else {
         panic!("{findings:?}")
     };
-    assert_eq!(finding.weight, Weight::Advice);
+    assert_eq!(finding.severity, Severity::Advice);
     assert!(finding.detail.contains("key *:{customerId}"), "{finding:?}");
     assert!(
         finding.detail.contains("an order or a product"),

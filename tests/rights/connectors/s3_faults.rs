@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex};
 use axum::Router;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
-use domicile::connectors::{Connector, Presence, Reason, connect_within};
-use domicile::ledger::model::Weight;
+use domicile::connectors::{Connector, Presence, FailureReason, connect_within};
+use domicile::ledger::model::Severity;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 
@@ -119,7 +119,7 @@ async fn a_busy_store_is_asked_again() {
     assert!(erase(&*store.connector(), &people).await.unwrap()[0].is_ok());
     let never = Store::new(|_, _| error(503, "SlowDown", "")).await;
     let failure = erase(&*never.connector(), &people).await.unwrap_err();
-    assert_eq!(failure.reason, Reason::Unreachable);
+    assert_eq!(failure.reason, FailureReason::Unreachable);
     assert!(failure.detail.contains("busy"), "{failure}");
 }
 
@@ -129,8 +129,8 @@ async fn what_a_bulk_answer_leaves_out_is_a_failure() {
     let id = |n: usize| people[n].values("customerId")[0].clone();
     // The first subject's version is not deleted, although the response has status 200.
     for (code, reason) in [
-        ("AccessDenied", Reason::Refused),
-        ("InternalError", Reason::Unreachable),
+        ("AccessDenied", FailureReason::Refused),
+        ("InternalError", FailureReason::Unreachable),
     ] {
         let refused = format!("uploads/{}/a", id(0));
         let store = Store::new(move |asked, _| {
@@ -158,7 +158,7 @@ async fn what_a_bulk_answer_leaves_out_is_a_failure() {
     .await;
     let failure = erase(&*vague.connector(), &people).await.unwrap_err();
     assert!(
-        failure.perhaps_done && failure.reason == Reason::Protocol,
+        failure.maybe_applied && failure.reason == FailureReason::Protocol,
         "{failure}"
     );
 }
@@ -172,25 +172,25 @@ async fn stores_that_cant_be_used_say_why() {
             301,
             "PermanentRedirect",
             "<Region>eu-west-1</Region>",
-            Reason::Missing,
+            FailureReason::Missing,
             "eu-west-1",
         ),
         (
             400,
             "AuthorizationQueryParametersError",
             "<Region>eu-west-1</Region>",
-            Reason::Missing,
+            FailureReason::Missing,
             "eu-west-1",
         ),
-        (403, "AccessDenied", late, Reason::Credentials, "clock"),
+        (403, "AccessDenied", late, FailureReason::Credentials, "clock"),
         (
             403,
             "InvalidAccessKeyId",
             "",
-            Reason::Credentials,
+            FailureReason::Credentials,
             "access key",
         ),
-        (404, "NoSuchBucket", "", Reason::Missing, "people"),
+        (404, "NoSuchBucket", "", FailureReason::Missing, "people"),
     ] {
         let store = Store::new(move |_, _| error(status, code, more)).await;
         let c = store.connector();
@@ -205,7 +205,7 @@ async fn stores_that_cant_be_used_say_why() {
     // A web server that returns the same page for every path.
     let page = Store::new(|_, _| Some((200, "Welcome!".into()))).await;
     let failure = probe(&*page.connector(), &people, &[]).await.unwrap_err();
-    assert_eq!(failure.reason, Reason::Protocol);
+    assert_eq!(failure.reason, FailureReason::Protocol);
     // The access key is valid but lacks permissions.
     let denied = Store::new(|_, _| error(403, "AccessDenied", "")).await;
     let c = denied.connector();
@@ -214,13 +214,13 @@ async fn stores_that_cant_be_used_say_why() {
         .unwrap()
         .remove(0)
         .unwrap_err();
-    assert_eq!(failure.reason, Reason::Refused);
+    assert_eq!(failure.reason, FailureReason::Refused);
     assert!(
         failure.detail.contains("s3:ListBucketVersions"),
         "{failure}"
     );
     let found = c.check().await.unwrap();
-    assert!(found.iter().all(|f| f.weight == Weight::Fails), "{found:?}");
+    assert!(found.iter().all(|f| f.severity == Severity::Blocking), "{found:?}");
     for permission in [
         "s3:ListBucketVersions",
         "s3:DeleteObjectVersion",
@@ -254,7 +254,7 @@ async fn copies_in_other_buckets_are_said() {
     let found = c.check().await.unwrap();
     let copied = found
         .iter()
-        .find(|f| f.weight == Weight::LeavesOut)
+        .find(|f| f.severity == Severity::Omission)
         .unwrap();
     assert!(copied.detail.contains("mirror"), "{copied:?}");
 }
@@ -309,5 +309,5 @@ async fn a_store_without_versions_is_asked_for_objects() {
         .await
         .unwrap()
         .remove(0);
-    assert_eq!(seen.unwrap_err().reason, Reason::Refused);
+    assert_eq!(seen.unwrap_err().reason, FailureReason::Refused);
 }

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use domicile::connectors::{Failure, Limits, Presence, Reason};
-use domicile::ledger::model::{Identifiers, Weight};
+use domicile::connectors::{TargetError, Limits, Presence, FailureReason};
+use domicile::ledger::model::{Identifiers, Severity};
 use domicile::ledger::workflow_file::{System, Target};
 use jiff::{SignedDuration, Timestamp};
 use rusty_s3::Method;
@@ -45,7 +45,7 @@ async fn is_readable(bucket: &Bucket, object: &str) -> bool {
     read.status == 200
 }
 
-async fn one(answer: Result<Vec<Result<Presence, Failure>>, Failure>) -> Result<Presence, Failure> {
+async fn one(answer: Result<Vec<Result<Presence, TargetError>>, TargetError>) -> Result<Presence, TargetError> {
     answer.unwrap().remove(0)
 }
 
@@ -133,7 +133,7 @@ async fn a_long_lock_bounds_the_end_if_something_removes_what_it_held() {
     erased(&*c, &people).await;
     assert!(!is_readable(&bucket, &object).await);
     let failure = one(probe(&*c, &people, &[]).await).await.unwrap_err();
-    assert_eq!(failure.reason, Reason::Refused);
+    assert_eq!(failure.reason, FailureReason::Refused);
     let day = until.strftime("%Y-%m-%d").to_string();
     assert!(failure.detail.contains(&day), "{failure}");
     let found = c.check().await.unwrap();
@@ -175,7 +175,7 @@ async fn a_legal_hold_is_said_and_the_rest_is_erased() {
     let c = bucket.connector();
     for _ in 0..2 {
         let failure = erase(&*c, &people).await.unwrap().remove(0).unwrap_err();
-        assert_eq!(failure.reason, Reason::Refused);
+        assert_eq!(failure.reason, FailureReason::Refused);
         assert!(failure.detail.contains("legal hold"), "{failure}");
         assert_eq!(bucket.left(&people[0]).await, 1);
     }
@@ -190,7 +190,7 @@ async fn a_bucket_says_what_may_go_wrong() {
     let found = bucket.connector().check().await.unwrap();
     assert_eq!(found.len(), 1, "{found:?}");
     assert!(found[0].detail.contains("residueDays"));
-    assert_eq!(found[0].weight, Weight::Advice);
+    assert_eq!(found[0].severity, Severity::Advice);
     let said = bucket.connector_to(&with_residue(&bucket, 7));
     assert_eq!(said.check().await.unwrap(), []);
     assert!(bucket.everything().await.is_empty());
@@ -200,7 +200,7 @@ async fn a_bucket_says_what_may_go_wrong() {
         place.bucket = "nowhere".into();
     }
     let found = bucket.connector_to(&elsewhere).check().await.unwrap();
-    assert!(found.iter().all(|f| f.weight == Weight::Fails), "{found:?}");
+    assert!(found.iter().all(|f| f.severity == Severity::Blocking), "{found:?}");
     assert!(found[0].detail.contains("nowhere") && !found[0].detail.contains(BUCKET));
 }
 

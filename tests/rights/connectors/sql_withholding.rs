@@ -1,7 +1,7 @@
 //! Tests `withhold` and the detection of secrets against the catalogs of PostgreSQL and MariaDB.
 
-use domicile::connectors::{Connector, Reason};
-use domicile::ledger::model::{Evidence, Weight};
+use domicile::connectors::{Connector, FailureReason};
+use domicile::ledger::model::{Evidence, Severity};
 use serde_json::json;
 
 use super::postgres::rule;
@@ -16,7 +16,7 @@ const SCHEMA: &str = "
 
 async fn secret_advice(connector: &dyn Connector) -> Vec<String> {
     let findings = connector.check().await.unwrap().into_iter();
-    let advice = findings.filter(|f| f.weight == Weight::Advice && f.detail.contains("secrets"));
+    let advice = findings.filter(|f| f.severity == Severity::Advice && f.detail.contains("secrets"));
     advice.map(|finding| finding.detail).collect()
 }
 
@@ -68,7 +68,7 @@ async fn secrets_are_flagged_until_withheld(
     execute("ALTER TABLE customer RENAME COLUMN ssn TO tin").await;
     let (result, pieces) = export(&*filtered, &subject, usize::MAX).await;
     let failure = result.unwrap_err();
-    assert_eq!((failure.reason, pieces.len()), (Reason::Missing, 0));
+    assert_eq!((failure.reason, pieces.len()), (FailureReason::Missing, 0));
     assert!(failure.detail.contains("customer.ssn"), "{failure}");
 }
 
@@ -110,7 +110,7 @@ async fn cascading_tables_are_checked_under_the_name_of_their_partitioned_parent
     assert!(advice.contains("secrets: login.token. "), "{advice}");
     let by_partition = postgres_connector(&world, &["login_all.token"]);
     let (result, _) = export(&*by_partition, &identifiers(&[("id", "1")]), usize::MAX).await;
-    assert_eq!(result.unwrap_err().reason, Reason::Missing);
+    assert_eq!(result.unwrap_err().reason, FailureReason::Missing);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -127,7 +127,7 @@ async fn a_partition_with_its_own_foreign_key_is_checked_under_the_name_of_its_p
     assert!(advice.contains("secrets: login.token. "), "{advice}");
     let by_partition = postgres_connector(&world, &["login_all.token"]);
     let (result, _) = export(&*by_partition, &identifiers(&[("id", "1")]), usize::MAX).await;
-    assert_eq!(result.unwrap_err().reason, Reason::Missing);
+    assert_eq!(result.unwrap_err().reason, FailureReason::Missing);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

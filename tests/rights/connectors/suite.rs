@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use domicile::connectors::{
-    Answer, Connector, ExportWriter, Failure, Limits, Presence, Reason, Subject,
+    Answer, Connector, ExportWriter, TargetError, Limits, Presence, FailureReason, Subject,
 };
 use domicile::ledger::model::{Evidence, Identifiers};
 use futures::FutureExt as _;
@@ -156,7 +156,7 @@ pub fn subjects(people: &[Identifiers]) -> Vec<Subject<'_>> {
 }
 
 /// Erases the subjects. Asserts that there is one result per subject and that no identifier leaks.
-pub async fn erase(c: &dyn Connector, people: &[Identifiers]) -> Result<Answer<Evidence>, Failure> {
+pub async fn erase(c: &dyn Connector, people: &[Identifiers]) -> Result<Answer<Evidence>, TargetError> {
     let answer = c.erase(&subjects(people)).await;
     silent(&format!("{answer:?}"), people);
     if let Ok(answers) = &answer {
@@ -170,7 +170,7 @@ pub async fn probe(
     c: &dyn Connector,
     people: &[Identifiers],
     erased: &[Evidence],
-) -> Result<Answer<Presence>, Failure> {
+) -> Result<Answer<Presence>, TargetError> {
     let answer = c.probe(&subjects(people), erased).await;
     silent(&format!("{answer:?}"), people);
     if let Ok(answers) = &answer {
@@ -188,7 +188,7 @@ pub async fn erased(c: &dyn Connector, people: &[Identifiers]) -> Vec<Evidence> 
         .collect()
 }
 
-pub fn is_absent(presence: &Result<Presence, Failure>) -> bool {
+pub fn is_absent(presence: &Result<Presence, TargetError>) -> bool {
     matches!(presence, Ok(Presence::Absent { .. }))
 }
 
@@ -216,7 +216,7 @@ fn silent(said: &str, people: &[Identifiers]) {
 }
 
 /// Returns the reason why a whole batch failed. Panics if the batch succeeded.
-fn outer<T: std::fmt::Debug>(answer: Result<Answer<T>, Failure>) -> Reason {
+fn outer<T: std::fmt::Debug>(answer: Result<Answer<T>, TargetError>) -> FailureReason {
     answer.expect_err("the whole batch fails").reason
 }
 
@@ -328,7 +328,7 @@ pub async fn one_poisoned_person_fails_alone<W: World>() {
         assert_eq!(world.left(&people[n]).await > 0, n == 17, "{n}");
     }
     let failure = answers[17].as_ref().unwrap_err();
-    assert_eq!(failure.reason, Reason::Refused, "{failure}");
+    assert_eq!(failure.reason, FailureReason::Refused, "{failure}");
     world.cure(poisoned).await;
     let evidence = erased(&*world.connector(), std::slice::from_ref(poisoned)).await;
     assert!(W::removed(&evidence[0]) > 0);
@@ -360,7 +360,7 @@ pub async fn a_frozen_server_costs_a_bounded_time<W: World>() {
         outer(probed_anew),
     ] {
         assert!(
-            matches!(reason, Reason::Timeout | Reason::Unreachable),
+            matches!(reason, FailureReason::Timeout | FailureReason::Unreachable),
             "{reason}"
         );
     }
@@ -393,8 +393,8 @@ pub async fn a_server_that_is_away_comes_back<W: World>() {
         [Ok(Presence::StillThere)]
     );
     world.down().await;
-    assert_eq!(outer(erase(&*c, &people).await), Reason::Unreachable);
-    assert_eq!(outer(probe(&*c, &people, &[]).await), Reason::Unreachable);
+    assert_eq!(outer(erase(&*c, &people).await), FailureReason::Unreachable);
+    assert_eq!(outer(probe(&*c, &people, &[]).await), FailureReason::Unreachable);
     world.up().await;
     world.plant(&people[0]).await;
     let evidence = erased(&*c, &people).await;
@@ -411,7 +411,7 @@ pub async fn wrong_credentials<W: World>() {
         outer(erase(&*c, &people).await),
         outer(probe(&*c, &people, &[]).await),
     ] {
-        assert_eq!(reason, Reason::Credentials);
+        assert_eq!(reason, FailureReason::Credentials);
     }
     assert!(world.left(&people[0]).await > 0);
     // The same connector picks up the corrected credentials.
@@ -437,7 +437,7 @@ pub async fn a_missing_object_is_no_success<W: World>() {
         erase(&*c, &people).await.unwrap_err(),
         probe(&*c, &people, &[]).await.unwrap_err(),
     ] {
-        assert_eq!(failure.reason, Reason::Missing);
+        assert_eq!(failure.reason, FailureReason::Missing);
         assert!(failure.detail.contains(&name), "{failure}");
     }
     assert_eq!(
@@ -457,12 +457,12 @@ pub async fn who_lacks_an_identifier_isnt_erased<W: World>() {
     let answers = erase(&*c, &people).await.unwrap();
     assert!(answers[0].is_ok());
     for answer in &answers[1..] {
-        assert_eq!(answer.as_ref().unwrap_err().reason, Reason::Identifier);
+        assert_eq!(answer.as_ref().unwrap_err().reason, FailureReason::Identifier);
     }
     let seen = probe(&*c, &people, &[]).await.unwrap();
     assert!(is_absent(&seen[0]));
     for presence in &seen[1..] {
-        assert_eq!(presence.as_ref().unwrap_err().reason, Reason::Identifier);
+        assert_eq!(presence.as_ref().unwrap_err().reason, FailureReason::Identifier);
     }
 }
 
@@ -487,7 +487,7 @@ impl Connector for Liar {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Answer<Evidence>, Failure>> {
+    ) -> BoxFuture<'a, Result<Answer<Evidence>, TargetError>> {
         let answer = subjects.iter().map(|_| Ok(Evidence::default())).collect();
         async { Ok(answer) }.boxed()
     }
@@ -496,7 +496,7 @@ impl Connector for Liar {
         &'a self,
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
-    ) -> BoxFuture<'a, Result<Answer<Presence>, Failure>> {
+    ) -> BoxFuture<'a, Result<Answer<Presence>, TargetError>> {
         self.0.probe(subjects, erased)
     }
 
@@ -504,7 +504,7 @@ impl Connector for Liar {
         &'a self,
         subject: Subject<'a>,
         to: &'a mut dyn ExportWriter,
-    ) -> BoxFuture<'a, Result<Evidence, Failure>> {
+    ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
         self.0.export(subject, to)
     }
 

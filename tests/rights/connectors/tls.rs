@@ -9,7 +9,7 @@ use std::time::Duration;
 use domicile::api::rights_targets::{
     CollectionErasure, IndexErasure, TableErasure, Topic, TopicErasure, files,
 };
-use domicile::connectors::{Failure, Limits, Reason, connect_within};
+use domicile::connectors::{TargetError, Limits, FailureReason, connect_within};
 use domicile::ledger::workflow_file::{KafkaCluster, ObjectStore, Service, System, Target};
 use futures::future::join_all;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair};
@@ -167,12 +167,12 @@ fn url(kind: &str, port: u16) -> String {
 }
 
 /// Starts a fake server and returns the error of a connector that trusts only `trusted_ca`.
-async fn said(kind: &'static str, known: &str, tls: Option<TlsAcceptor>) -> Failure {
+async fn said(kind: &'static str, known: &str, tls: Option<TlsAcceptor>) -> TargetError {
     let port = serve(kind, tls).await;
     ask(kind, known, system(kind, port), &url(kind, port)).await
 }
 
-async fn ask(kind: &str, known: &str, system: System, url: &str) -> Failure {
+async fn ask(kind: &str, known: &str, system: System, url: &str) -> TargetError {
     let credentials = folder();
     let key = "whsec_MDEyMzQ1Njc4OTAxMjM0NTY3ODkwMTIz";
     std::fs::create_dir(credentials.path().join("a")).unwrap();
@@ -229,7 +229,7 @@ fn stranger() -> (String, String) {
 }
 
 /// Checks all kinds of targets concurrently, because some of them fail only after a timeout.
-async fn all(known: &str, tls: Option<&TlsAcceptor>, expected: impl Fn(&str, &Failure)) {
+async fn all(known: &str, tls: Option<&TlsAcceptor>, expected: impl Fn(&str, &TargetError)) {
     let said = KINDS.map(|kind| said(kind, known, tls.cloned()));
     for (kind, failure) in KINDS.iter().zip(join_all(said).await) {
         expected(kind, &failure);
@@ -242,7 +242,7 @@ async fn an_authority_of_ones_own_is_named_as_the_cause() {
     let (certificate, key) = authority.pair(&[HOST]);
     let tls = acceptor(&certificate, &key);
     all(&stranger().0, Some(&tls), |kind, failure| {
-        assert_eq!(failure.reason, Reason::Credentials, "{kind}: {failure}");
+        assert_eq!(failure.reason, FailureReason::Credentials, "{kind}: {failure}");
         let place = match kind {
             "PostgreSQL" | "Redis" | "NATS" => "as ca.crt to the Secret that holds the URL",
             _ => "reference its key in caFrom",
@@ -286,7 +286,7 @@ async fn a_certificate_for_somebody_else_is_told_from_one_of_an_authority() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_without_tls_is_told_as_such() {
     all(&Authority::new().pem, None, |kind, failure| {
-        assert_eq!(failure.reason, Reason::Credentials, "{kind}: {failure}");
+        assert_eq!(failure.reason, FailureReason::Credentials, "{kind}: {failure}");
         let phrases: &[&str] = match kind {
             "PostgreSQL" | "MySQL" => &["does not support TLS"],
             "NATS" => &["offers no TLS", "does not use TLS on this port"],

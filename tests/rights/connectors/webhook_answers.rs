@@ -8,8 +8,8 @@ use axum::Router;
 use axum::body::to_bytes;
 use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode};
-use domicile::connectors::{Connector, ExportWriter, Failure, Limits, Presence, Reason, Subject};
-use domicile::ledger::model::{Identifiers, Weight};
+use domicile::connectors::{Connector, ExportWriter, TargetError, Limits, Presence, FailureReason, Subject};
+use domicile::ledger::model::{Identifiers, Severity};
 use domicile::ledger::workflow_file::System;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -118,26 +118,26 @@ impl Fake {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lies_and_accidents_are_no_success() {
     type Odd = fn(&Asked) -> (u16, String);
-    let odd: [(Odd, Reason); 17] = [
-        (|_| (200, String::new()), Reason::Refused),
-        (|_| (204, String::new()), Reason::Refused),
-        (|_| (200, "<html>gone</html>".into()), Reason::Refused),
-        (|_| (200, r#"{"people": []}"#.into()), Reason::Refused),
-        (|_| (200, r#"{"state": "gone"}"#.into()), Reason::Refused),
+    let odd: [(Odd, FailureReason); 17] = [
+        (|_| (200, String::new()), FailureReason::Refused),
+        (|_| (204, String::new()), FailureReason::Refused),
+        (|_| (200, "<html>gone</html>".into()), FailureReason::Refused),
+        (|_| (200, r#"{"people": []}"#.into()), FailureReason::Refused),
+        (|_| (200, r#"{"state": "gone"}"#.into()), FailureReason::Refused),
         // An unknown ID, a repeated ID in place of another, and an extra entry.
         (
             |a| {
                 let other = a.everybody("gone").to_string();
                 (200, other.replace("-1\"", "-2\""))
             },
-            Reason::Refused,
+            FailureReason::Refused,
         ),
         (
             |a| {
                 let twice = a.everybody("gone").to_string();
                 (200, twice.replace("-1\"", "-0\""))
             },
-            Reason::Refused,
+            FailureReason::Refused,
         ),
         (
             |a| {
@@ -146,30 +146,30 @@ async fn lies_and_accidents_are_no_success() {
                 more["people"].as_array_mut().unwrap().push(one);
                 (200, more.to_string())
             },
-            Reason::Refused,
+            FailureReason::Refused,
         ),
         // A state that belongs to the erase endpoint.
         (
             |a| (200, a.everybody("erased").to_string()),
-            Reason::Refused,
+            FailureReason::Refused,
         ),
-        (|a| (200, a.everybody("Gone").to_string()), Reason::Refused),
+        (|a| (200, a.everybody("Gone").to_string()), FailureReason::Refused),
         (
             |a| (200, a.everybody("gone").to_string() + &" ".repeat(17 << 20)),
-            Reason::Protocol,
+            FailureReason::Protocol,
         ),
-        (|a| (302, a.everybody("gone").to_string()), Reason::Missing),
-        (|a| (404, a.everybody("gone").to_string()), Reason::Missing),
+        (|a| (302, a.everybody("gone").to_string()), FailureReason::Missing),
+        (|a| (404, a.everybody("gone").to_string()), FailureReason::Missing),
         (
             |a| (401, a.everybody("gone").to_string()),
-            Reason::Credentials,
+            FailureReason::Credentials,
         ),
         (
             |a| (503, a.everybody("gone").to_string()),
-            Reason::Unreachable,
+            FailureReason::Unreachable,
         ),
-        (|a| (422, a.everybody("gone").to_string()), Reason::Refused),
-        (|_| (0, String::new()), Reason::Timeout),
+        (|a| (422, a.everybody("gone").to_string()), FailureReason::Refused),
+        (|_| (0, String::new()), FailureReason::Timeout),
     ];
     let people = [person(1), person(2)];
     for (n, (answer, reason)) in odd.into_iter().enumerate() {
@@ -202,7 +202,7 @@ async fn each_person_has_an_answer_of_their_own() {
     let answers = erase(&*c, &people).await.unwrap();
     let found = answers[..3].iter().map(|a| a.as_ref().unwrap().found());
     assert_eq!(found.collect::<Vec<_>>(), [Some(true), Some(false), None]);
-    assert_eq!(answers[3].as_ref().unwrap_err().reason, Reason::Refused);
+    assert_eq!(answers[3].as_ref().unwrap_err().reason, FailureReason::Refused);
     let seen = probe(&*c, &people, &[]).await.unwrap();
     assert_eq!(seen[1], Ok(Presence::StillThere));
     let gone = |n: usize| matches!(seen[n], Ok(Presence::Absent { .. }));
@@ -282,7 +282,7 @@ async fn a_repeated_message_has_its_id() {
     let people = [person(1)];
     for _ in 0..2 {
         let failure = erase(&*c, &people).await.unwrap_err();
-        assert!(failure.perhaps_done);
+        assert!(failure.maybe_applied);
     }
     erased(&*c, &people).await;
     erased(&*c, &people).await;
@@ -303,7 +303,7 @@ async fn a_service_is_tried_out_before_anybody_needs_it() {
     .await;
     let findings = fake.connector().check().await.unwrap();
     assert_eq!(findings.len(), 1, "{findings:?}");
-    assert_eq!(findings[0].weight, Weight::Fails);
+    assert_eq!(findings[0].severity, Severity::Blocking);
     assert!(findings[0].detail.contains("eraseURL"), "{findings:?}");
 }
 
@@ -316,17 +316,17 @@ impl ExportWriter for Kept {
         &'a mut self,
         collection: &'a str,
         record: &'a Value,
-    ) -> BoxFuture<'a, Result<(), Failure>> {
+    ) -> BoxFuture<'a, Result<(), TargetError>> {
         self.0.push(format!("{collection} {record}"));
         async { Ok(()) }.boxed()
     }
 
-    fn file<'a>(&'a mut self, name: &'a str) -> BoxFuture<'a, Result<(), Failure>> {
+    fn file<'a>(&'a mut self, name: &'a str) -> BoxFuture<'a, Result<(), TargetError>> {
         self.0.push(format!("{name}: "));
         async { Ok(()) }.boxed()
     }
 
-    fn bytes<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), Failure>> {
+    fn bytes<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), TargetError>> {
         let last = self.0.last_mut().unwrap();
         last.push_str(&String::from_utf8_lossy(bytes));
         async { Ok(()) }.boxed()
@@ -425,7 +425,7 @@ async fn many_messages_have_a_bound_in_all() {
     assert!(begun.elapsed() < Duration::from_secs(30));
     let timeouts = seen.iter().flat_map(|s| s.as_ref().err());
     assert_eq!(
-        timeouts.filter(|f| f.reason == Reason::Timeout).count(),
+        timeouts.filter(|f| f.reason == FailureReason::Timeout).count(),
         400
     );
 }

@@ -2,9 +2,9 @@
 //! synthetic year.
 
 use domicile::api::rights_workflow::Regime;
-use domicile::ledger::Act;
+use domicile::ledger::RequestAction;
 use domicile::ledger::acts::{Refusal, RefusalReason};
-use domicile::ledger::model::{Filing, Kind, State};
+use domicile::ledger::model::{Submission, Kind, RequestState};
 use uuid::Uuid;
 
 use super::bed::{Bed, CANARY, auditor, visitor};
@@ -29,9 +29,9 @@ impl Past {
     }
 
     async fn file(&self, kind: Kind, regimes: &[Regime]) -> Uuid {
-        let filing = Filing {
+        let filing = Submission {
             regimes: regimes.to_vec(),
-            reviewed: false,
+            review_if_no_match: false,
             ..canary(kind)
         };
         self.ledger().file(&filing, &self.bed.targets()).await
@@ -47,9 +47,9 @@ impl Past {
         id
     }
 
-    async fn acted(&self, kind: Kind, act: Act) -> Uuid {
+    async fn acted(&self, kind: Kind, act: RequestAction) -> Uuid {
         let id = self.file(kind, &[Regime::EuGdpr]).await;
-        self.ledger().gateway.act(id, "ben", &act).await.unwrap();
+        self.ledger().gateway.apply_action(id, "ben", &act).await.unwrap();
         id
     }
 
@@ -68,8 +68,8 @@ impl Past {
     }
 }
 
-fn refuse(reason: RefusalReason, section: Option<&str>) -> Act {
-    Act::Refuse(Refusal {
+fn refuse(reason: RefusalReason, section: Option<&str>) -> RequestAction {
+    RequestAction::Refuse(Refusal {
         reason,
         section: section.map(str::to_owned),
     })
@@ -92,7 +92,7 @@ async fn a_years_figures_are_right_also_when_its_records_are_deleted() {
         ))
         .await;
         let nothing = past.deleted(&eu, false).await;
-        assert_eq!(past.ledger().state(nothing).await, State::NobodyFound);
+        assert_eq!(past.ledger().state(nothing).await, RequestState::NobodyFound);
         past.was(nothing, "2020-06-01T10:00Z", "2020-06-02T09:00Z").await;
         let exempt = refuse(RefusalReason::Exempt, Some("Art. 17(3)(b)"));
         let refused = past.acted(Kind::Deletion, exempt).await;
@@ -100,9 +100,9 @@ async fn a_years_figures_are_right_also_when_its_records_are_deleted() {
         let unknown = refuse(RefusalReason::NotVerifiable, None);
         let unknown = past.acted(Kind::Access, unknown).await;
         past.was(unknown, "2020-07-01T10:00Z", "2020-07-04T10:00Z").await;
-        let withdrawn = past.acted(Kind::Deletion, Act::Withdraw).await;
+        let withdrawn = past.acted(Kind::Deletion, RequestAction::Withdraw).await;
         past.was(withdrawn, "2020-08-01T10:00Z", "2020-10-01T10:00Z").await;
-        let done = Act::Close { outcome: Some("done".to_owned()) };
+        let done = RequestAction::Close { outcome: Some("done".to_owned()) };
         let corrected = past.acted(Kind::Correction, done).await;
         past.was(corrected, "2020-09-01T10:00Z", "2020-09-01T11:00Z").await;
         // It is already 2021 in the European Union, but still 2020 in California.
@@ -154,7 +154,7 @@ async fn a_years_figures_are_right_also_when_its_records_are_deleted() {
 
         // With a retention period of one month, the requests are purged but the metrics stay the
         // same.
-        assert_eq!(past.ledger().worker.forget_old(1).await, Ok(9));
+        assert_eq!(past.ledger().worker.purge_closed_requests(1).await, Ok(9));
         assert_eq!(past.bed.get(&format!("/requests/{whole}")).await.status, 404);
         assert_eq!(past.bed.get("/figures.csv?year=2020").await.text, table.text);
         assert_eq!(past.bed.get("/figures.csv?year=2021").await.text, next.text);

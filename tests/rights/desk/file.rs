@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use domicile::api::rights_desk::RequestKind;
-use domicile::ledger::model::{Channel, Kind, State};
+use domicile::ledger::model::{Channel, Kind, RequestState};
 use jiff::{ToSpan as _, Zoned};
 
 use super::bed::{Bed, CANARY, Page, desk, lead, visitor, with_second_identifier};
@@ -40,7 +40,7 @@ async fn a_form_is_one_request_however_often_it_is_sent() {
         let view = bed.ledger.read(id.parse().unwrap()).await;
         assert_eq!(
             (view.kind, view.channel, view.state),
-            (Kind::Deletion, Channel::Operator, State::Open)
+            (Kind::Deletion, Channel::Operator, RequestState::Open)
         );
         let receipt = bed.get(&format!("/filed/{id}")).await;
         assert!(
@@ -129,11 +129,11 @@ async fn what_takes_a_second_person_is_approved_by_another_one() {
             several.text
         );
         let state = async || bed.ledger.state(id.parse().unwrap()).await;
-        assert_eq!(state().await, State::AwaitingApproval);
+        assert_eq!(state().await, RequestState::AwaitingApproval);
         bed.visitor(lead("ben"));
         assert_eq!(bed.press(&page, &approve, "").await.status, 303);
         let now = bed.ledger.state(id.parse().unwrap()).await;
-        assert_eq!(now, State::Open);
+        assert_eq!(now, RequestState::Open);
     })
     .await;
 }

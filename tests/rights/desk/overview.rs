@@ -1,8 +1,8 @@
 //! Tests the overview page and the query behind it.
 
-use domicile::ledger::Act;
+use domicile::ledger::RequestAction;
 use domicile::ledger::desk::Overview;
-use domicile::ledger::model::{Filing, Kind};
+use domicile::ledger::model::{Submission, Kind};
 use jiff::SignedDuration;
 use uuid::Uuid;
 
@@ -13,7 +13,7 @@ use crate::ledger::bed::now;
 
 /// Submits a request that was received `days` ago and is due 30 days after that.
 async fn submit(bed: &Bed, kind: Kind, days: i64, needs_approval: bool) -> Uuid {
-    let filing = Filing {
+    let filing = Submission {
         received_at: now() - SignedDuration::from_hours(24 * days),
         needs_approval,
         ..canary(kind)
@@ -70,7 +70,7 @@ async fn the_trend_counts_by_week_of_receipt_and_stops_at_the_limit() {
             submit(&bed, Kind::Deletion, days, false).await;
         }
         let withdrawn = submit(&bed, Kind::Access, 14, false).await;
-        let closed = bed.ledger.gateway.act(withdrawn, "ben", &Act::Withdraw);
+        let closed = bed.ledger.gateway.apply_action(withdrawn, "ben", &RequestAction::Withdraw);
         closed.await.unwrap();
 
         let exact = query(&bed, 100).await;

@@ -2,9 +2,9 @@
 
 use domicile::cli::attest::{Verify, verify};
 use domicile::desk::visitor::{Permissions, Visitor};
-use domicile::ledger::Act;
+use domicile::ledger::RequestAction;
 use domicile::ledger::acts::{Refusal, RefusalReason};
-use domicile::ledger::model::{Filing, Kind};
+use domicile::ledger::model::{Submission, Kind};
 
 use super::bed::{Bed, CANARY, auditor, lead, visitor};
 use super::canary;
@@ -17,7 +17,7 @@ async fn an_auditor_takes_the_record_away_and_checks_it() {
     bounded(async {
         let mut bed = Bed::new().await;
         bed.visitor(lead("ada"));
-        let request = Filing {
+        let request = Submission {
             needs_approval: true,
             ..canary(Kind::Deletion)
         };
@@ -27,7 +27,7 @@ async fn an_auditor_takes_the_record_away_and_checks_it() {
         bed.press(&page, &address, "").await;
         bed.ledger
             .gateway
-            .act(id, "user/ben", &Act::Approve)
+            .apply_action(id, "user/ben", &RequestAction::Approve)
             .await
             .unwrap();
         Operator::new().sign(&bed.ledger.bed).await;
@@ -105,11 +105,11 @@ async fn audit_entries_are_sentences_with_labeled_details() {
         bed.visitor(auditor());
         let request = canary(Kind::Deletion);
         let id = bed.ledger.file(&request, &bed.targets()).await;
-        let deny = Act::Refuse(Refusal {
+        let deny = RequestAction::Refuse(Refusal {
             reason: RefusalReason::Exempt,
             section: Some("Art. 17(3)(b)".to_owned()),
         });
-        bed.ledger.gateway.act(id, "user/ben", &deny).await.unwrap();
+        bed.ledger.gateway.apply_action(id, "user/ben", &deny).await.unwrap();
         // The filter matches the words on the page as well as the stored entry.
         for query in ["", "denied", "legal+exemption", "refuse"] {
             let page = bed.get(&format!("/record?text={query}")).await.text;

@@ -1,8 +1,8 @@
 //! Tests refusing a request at the desk and finding refused requests later.
 
-use domicile::ledger::Act;
+use domicile::ledger::RequestAction;
 use domicile::ledger::acts::{Refusal, RefusalReason};
-use domicile::ledger::model::{Filing, Kind};
+use domicile::ledger::model::{Submission, Kind};
 use uuid::Uuid;
 
 use super::bed::{Bed, lead};
@@ -10,7 +10,7 @@ use super::canary;
 use crate::bounded;
 
 async fn submit_for_approval(bed: &Bed, kind: Kind) -> Uuid {
-    let filing = Filing {
+    let filing = Submission {
         needs_approval: true,
         ..canary(kind)
     };
@@ -60,7 +60,7 @@ async fn an_invalid_section_keeps_the_form_and_a_refusal_ends_the_steps() {
 async fn closed_requests_can_be_filtered_by_refusal() {
     bounded(async {
         let bed = Bed::new().await;
-        let refuse = Act::Refuse(Refusal {
+        let refuse = RequestAction::Refuse(Refusal {
             reason: RefusalReason::Other,
             section: None,
         });
@@ -68,10 +68,10 @@ async fn closed_requests_can_be_filtered_by_refusal() {
         for (kind, act) in [
             (Kind::Deletion, &refuse),
             (Kind::Correction, &refuse),
-            (Kind::Deletion, &Act::Withdraw),
+            (Kind::Deletion, &RequestAction::Withdraw),
         ] {
             let id = submit_for_approval(&bed, kind).await;
-            bed.ledger.gateway.act(id, "user/ben", act).await.unwrap();
+            bed.ledger.gateway.apply_action(id, "user/ben", act).await.unwrap();
             ids.push(id);
         }
         for (query, expected) in [

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use domicile::api::rights_workflow::Regime;
 use domicile::ledger::acts::Letter;
-use domicile::ledger::model::{Filing, Identifiers, Kind, State};
-use domicile::ledger::{Act, How};
+use domicile::ledger::model::{Submission, Identifiers, Kind, RequestState};
+use domicile::ledger::{RequestAction, AttemptResult};
 use domicile::rules::deadlines::{clocks, rules, year_of};
 use jiff::{SignedDuration, Timestamp, ToSpan as _, Zoned};
 use uuid::Uuid;
@@ -30,8 +30,8 @@ fn days_ago(days: i64) -> Timestamp {
     now() - SignedDuration::from_hours(24 * days)
 }
 
-fn fulfill() -> Act {
-    Act::Close {
+fn fulfill() -> RequestAction {
+    RequestAction::Close {
         outcome: Some("done".to_owned()),
     }
 }
@@ -39,7 +39,7 @@ fn fulfill() -> Act {
 impl Bed {
     /// Submits a correction with the deadlines of its laws.
     async fn submit_correction(&self, regimes: &[Regime], received_at: Timestamp) -> Uuid {
-        let filing = Filing {
+        let filing = Submission {
             regimes: regimes.to_vec(),
             received_at,
             ..canary(Kind::Correction)
@@ -48,17 +48,17 @@ impl Bed {
         let sealed = self
             .ledger
             .keyring
-            .seal(&filing, due.acknowledge_by, due.answer_by);
+            .encrypt_submission(&filing, due.acknowledge_by, due.answer_by);
         self.ledger
             .gateway
-            .file(&[sealed.unwrap()], &self.targets())
+            .submit(&[sealed.unwrap()], &self.targets())
             .await
             .unwrap();
         filing.id
     }
 
-    async fn apply(&self, id: Uuid, act: &Act) {
-        self.ledger.gateway.act(id, "ben", act).await.unwrap();
+    async fn apply(&self, id: Uuid, act: &RequestAction) {
+        self.ledger.gateway.apply_action(id, "ben", act).await.unwrap();
     }
 
     async fn metrics(&self, regime: Regime, received_at: Timestamp) -> Page {
@@ -72,7 +72,7 @@ async fn a_refused_request_stays_on_the_list_with_its_address_until_the_letter_i
     bounded(async {
         let mut bed = Bed::new().await;
         let email = format!("{CANARY}@mail.example");
-        let filing = Filing {
+        let filing = Submission {
             needs_approval: true,
             identifiers: Identifiers::from_iter([
                 ("customerId", "customer-six"),
@@ -145,7 +145,7 @@ async fn metrics_measure_the_time_to_the_response_and_not_to_closing() {
         let forgotten = bed.submit_correction(&[Regime::EuGdpr], received).await;
         bed.apply(answered, &fulfill()).await;
         bed.apply(forgotten, &fulfill()).await;
-        bed.apply(answered, &Act::Letter { letter: Letter::Answer }).await;
+        bed.apply(answered, &RequestAction::Letter { letter: Letter::Answer }).await;
         // Both closed in time. One response was sent after 40 days, the other never.
         let backdate = "UPDATE ledger.closed SET closed_at = '2020-03-20T10:00Z'; \
              UPDATE ledger.closed SET responded_at = '2020-04-11T10:00Z' WHERE responded_at IS NOT NULL; \
@@ -161,7 +161,7 @@ async fn metrics_measure_the_time_to_the_response_and_not_to_closing() {
             assert_shows(&metrics, &format!("{GDPR},{line}\n"));
         }
         assert_shows(&bed.get("/register.csv?year=2020").await, ",40,late,,2020-04-11 10:00,");
-        assert_eq!(bed.ledger.worker.forget_old(1).await, Ok(2));
+        assert_eq!(bed.ledger.worker.purge_closed_requests(1).await, Ok(2));
         assert_eq!(bed.metrics(Regime::EuGdpr, received).await.text, metrics.text);
     })
     .await;
@@ -207,7 +207,7 @@ async fn an_overdue_acknowledgment_is_a_late_task_until_it_is_recorded() {
 
         bed.apply(
             overdue,
-            &Act::Letter {
+            &RequestAction::Letter {
                 letter: Letter::Extension,
             },
         )
@@ -241,7 +241,7 @@ async fn each_law_counts_late_requests_by_its_own_deadline() {
         for (closed_at, extended) in [("2020-04-16T06:59Z", false), ("2020-04-16T07:00Z", false), ("2020-06-01T12:00Z", true)] {
             let id = bed.submit_correction(&LAWS, received).await;
             if extended {
-                bed.apply(id, &Act::Extend { to: extended_to, reason: "other".to_owned() }).await;
+                bed.apply(id, &RequestAction::Extend { to: extended_to, reason: "other".to_owned() }).await;
             }
             bed.apply(id, &fulfill()).await;
             let backdate = format!("UPDATE ledger.closed SET closed_at = '{closed_at}' WHERE id = '{id}'");
@@ -251,7 +251,7 @@ async fn each_law_counts_late_requests_by_its_own_deadline() {
         for (law, late) in [("All requests", 3), (GDPR, 2), (CCPA, 2)] {
             assert_shows(&metrics, &format!("{law},late,0,0,{late},0\n"));
         }
-        assert_eq!(bed.ledger.worker.forget_old(1).await, Ok(3));
+        assert_eq!(bed.ledger.worker.purge_closed_requests(1).await, Ok(3));
         assert_eq!(bed.metrics(Regime::EuGdpr, received).await.text, metrics.text);
 
         // A row from an earlier release has no time of response. 38 days is within the CCPA's period.
@@ -335,9 +335,9 @@ async fn an_export_that_was_never_downloaded_is_deleted_only_after_a_confirmatio
             bed.press(&page, &format!("{path}/close"), "").await.status,
             409
         );
-        assert_eq!(bed.ledger.state(id).await, State::Ready);
+        assert_eq!(bed.ledger.state(id).await, RequestState::Ready);
         assert_eq!(bed.press(&confirmation, &deliver, "").await.status, 303);
-        assert_eq!(bed.ledger.state(id).await, State::Closed);
+        assert_eq!(bed.ledger.state(id).await, RequestState::Closed);
         assert_shows(&bed.get(&path).await, "Response not recorded");
     })
     .await;
@@ -350,7 +350,7 @@ async fn a_request_is_marked_as_replaced_only_with_a_valid_replacement() {
         bed.visitor(lead("ada"));
         let targets = bed.targets();
         let id = bed.ledger.file(&canary(Kind::Deletion), &targets).await;
-        let retry = How::Retry {
+        let retry = AttemptResult::Retry {
             after: Duration::from_secs(100),
             reason: "identifier",
             detail: String::new(),
@@ -370,7 +370,7 @@ async fn a_request_is_marked_as_replaced_only_with_a_valid_replacement() {
 
         let other_kind = bed.ledger.file(&canary(Kind::OptOut), &targets).await;
         let withdrawn = bed.ledger.file(&canary(Kind::Deletion), &targets).await;
-        bed.apply(withdrawn, &Act::Withdraw).await;
+        bed.apply(withdrawn, &RequestAction::Withdraw).await;
         for (reference, error) in [
             (String::new(), "Enter the full reference"),
             (Uuid::now_v7().to_string(), "No request has this reference"),
@@ -384,7 +384,7 @@ async fn a_request_is_marked_as_replaced_only_with_a_valid_replacement() {
                 error,
             );
         }
-        assert_eq!(bed.ledger.state(id).await, State::Open);
+        assert_eq!(bed.ledger.state(id).await, RequestState::Open);
         let replacement = bed.ledger.file(&canary(Kind::Deletion), &targets).await;
         assert_eq!(
             bed.press(&page, &supersede, &format!("replacement=+{replacement}"))
@@ -392,7 +392,7 @@ async fn a_request_is_marked_as_replaced_only_with_a_valid_replacement() {
                 .status,
             303
         );
-        assert_eq!(bed.ledger.state(id).await, State::Closed);
+        assert_eq!(bed.ledger.state(id).await, RequestState::Closed);
     })
     .await;
 }

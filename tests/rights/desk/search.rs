@@ -1,7 +1,7 @@
 //! Tests opening a request by the reference that a letter or a list shows.
 
-use domicile::ledger::Act;
-use domicile::ledger::model::{Filing, Kind};
+use domicile::ledger::RequestAction;
+use domicile::ledger::model::{Submission, Kind};
 use uuid::Uuid;
 
 use super::bed::{Bed, CANARY, visitor};
@@ -51,12 +51,12 @@ async fn a_short_reference_finds_open_and_closed_requests() {
         assert!(unknown.text.contains("action=\"/find/reference\""));
 
         // One millisecond later, with the same last 12 digits.
-        let same_suffix = Filing {
+        let same_suffix = Submission {
             id: Uuid::from_u128(first.as_u128() + (1 << 80)),
             ..canary(Kind::OptOut)
         };
         let second = bed.ledger.file(&same_suffix, &targets).await;
-        let withdrawn = bed.ledger.gateway.act(second, "ben", &Act::Withdraw);
+        let withdrawn = bed.ledger.gateway.apply_action(second, "ben", &RequestAction::Withdraw);
         withdrawn.await.unwrap();
         let other = bed.ledger.file(&canary(Kind::Access), &targets).await;
         let results = search(&bed, &short).await;

@@ -3,7 +3,7 @@
 
 use axum::body::Body;
 use axum::http::Request;
-use domicile::ledger::model::{Channel, State};
+use domicile::ledger::model::{Channel, RequestState};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use regex::Regex;
@@ -119,7 +119,7 @@ async fn a_table_is_filed_as_the_page_shows_it_and_nobody_twice() {
         let link = Regex::new("href=\"/requests/([-0-9a-f]{36})\"").unwrap();
         let id = link.captures(&filed.text).unwrap()[1].to_owned();
         let view = bed.ledger.read(id.parse().unwrap()).await;
-        assert_eq!((view.channel, view.state), (Channel::Operator, State::Open));
+        assert_eq!((view.channel, view.state), (Channel::Operator, RequestState::Open));
         let results = press(&bed, &filed, "/file/table/results", &[]).await;
         assert!(results.headers["content-disposition"].to_str().unwrap().starts_with("attachment"));
         assert!(results.text.contains(&format!("{CANARY}@mail.example;Weg damit;{id};filed;")), "{}", results.text);

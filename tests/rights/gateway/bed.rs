@@ -41,7 +41,7 @@ impl Bed {
         let hba = "local all postgres trust\nhostssl all +domicile_rights all cert\n";
         let postgres = Server::start(&authority, settings, hba).await;
         let client = connect(&postgres.as_superuser("postgres")).await.unwrap();
-        roles::prepare(&client, WORKFLOW).await.unwrap();
+        roles::ensure_roles_and_database(&client, WORKFLOW).await.unwrap();
 
         let bed = Self {
             postgres,

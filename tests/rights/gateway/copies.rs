@@ -23,12 +23,12 @@ fn asks(kind: &str) -> Value {
 /// Acts as a worker that exports the next data subject from each target: a row that contains HTML
 /// markup, and `photo` as a file.
 pub(super) async fn export(bed: &Bed, worker: &Ledger, photo: &[u8]) {
-    let keyring = Keyring::read(&bed.keys()).unwrap();
+    let keyring = Keyring::load(&bed.keys()).unwrap();
     for target in targets() {
         let lease = Duration::from_secs(60);
         let claimed = worker.claim_export(&target.name, "here", "w", lease).await;
         let step = claimed.unwrap().unwrap();
-        let key = keyring.piece_key(step.step.request, step.key_epoch, &step.wrapped_key);
+        let key = keyring.chunk_key(step.step.request, step.key_epoch, &step.wrapped_key);
         let key = key.unwrap();
         let mut stream = Vec::new();
         pieces::write(&mut stream, Tag::Collection, b"public.customer");
@@ -40,17 +40,17 @@ pub(super) async fn export(bed: &Bed, worker: &Ledger, photo: &[u8]) {
         }
         let mut n = 0;
         for piece in stream.chunks(PIECE) {
-            let sealed = key.seal(step.step.lane, n, piece).unwrap();
+            let sealed = key.encrypt(step.step.queue, n, piece).unwrap();
             worker
-                .keep(step.step, step.lease, n, &sealed)
+                .store_chunk(step.step, step.lease, n, &sealed)
                 .await
                 .unwrap();
             n += 1;
         }
         let evidence = json!({Evidence::FOUND: true, "rows": {"public.customer": 1}});
         let evidence = Evidence(evidence.as_object().unwrap().clone());
-        let rules = target.rules();
-        let told = worker.deliver(step.step, step.lease, n, &evidence, &rules);
+        let rules = target.rules_digest();
+        let told = worker.complete_export(step.step, step.lease, n, &evidence, &rules);
         assert_eq!(told.await, Ok(true));
     }
 }
@@ -77,7 +77,7 @@ async fn a_copy_is_fetched_once_by_who_may_and_a_broken_download_costs_nothing()
         let bed = Bed::new().await;
         let gateway = bed.gateway(&[]).await;
         let worker = bed.worker();
-        worker.adopt(1, &bed.workflow().targets).await.unwrap();
+        worker.publish_targets(1, &bed.workflow().targets).await.unwrap();
         let (mut forms, mut officer) = (
             gateway.client("forms-token"),
             gateway.client("officer-token"),

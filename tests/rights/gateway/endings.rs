@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use domicile::api::rights_workflow::AcceptedOmission;
-use domicile::ledger::model::{Evidence, Finding, Outcome, Weight};
+use domicile::ledger::model::{Evidence, Finding, FinalOutcome, Severity};
 use domicile::ledger::workflow_file::Workflow;
-use domicile::ledger::{Finished, How, Ledger};
+use domicile::ledger::{FinishedStep, AttemptResult, Ledger};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -22,36 +22,36 @@ async fn start() -> (Bed, Gateway, Ledger, Client) {
     let bed = Bed::new().await;
     let gateway = bed.gateway(&[]).await;
     let worker = bed.worker();
-    worker.adopt(1, &bed.workflow().targets).await.unwrap();
+    worker.publish_targets(1, &bed.workflow().targets).await.unwrap();
     let client = gateway.client("forms-token");
     (bed, gateway, worker, client)
 }
 
 /// Acts as a worker that claims the steps of `target` and reports `result` for each. Returns the
 /// number of steps.
-async fn finish(worker: &Ledger, target: &str, how: impl Fn() -> How) -> usize {
+async fn finish(worker: &Ledger, target: &str, how: impl Fn() -> AttemptResult) -> usize {
     let lease = Duration::from_secs(60);
-    let claimed = worker.claim(target, "here", "w", 100, lease).await.unwrap();
+    let claimed = worker.claim_erasures(target, "here", "w", 100, lease).await.unwrap();
     let by = super::bed::targets().into_iter().find(|t| t.name == target);
-    let rules = by.unwrap().rules();
-    let finished = claimed.iter().map(|c| Finished {
+    let rules = by.unwrap().rules_digest();
+    let finished = claimed.iter().map(|c| FinishedStep {
         step: c.step,
         lease: c.lease,
-        how: how(),
-        erased: None,
-        rules: Some(rules.as_str().into()),
+        result: how(),
+        unverified_evidence: None,
+        rules_digest: Some(rules.as_str().into()),
     });
-    let finished: Vec<Finished> = finished.collect();
-    let counted = worker.finish(&finished).await.unwrap();
+    let finished: Vec<FinishedStep> = finished.collect();
+    let counted = worker.finish_steps(&finished).await.unwrap();
     assert!(counted.iter().all(|c| *c));
     counted.len()
 }
 
 /// Returns a successful result whose evidence records whether the target had data of the subject.
-fn done(found: bool) -> How {
+fn done(found: bool) -> AttemptResult {
     let evidence = json!({Evidence::FOUND: found, "rows": {"customer": u8::from(found)}});
     let evidence = evidence.as_object().unwrap().clone();
-    How::Done(Outcome::Absent, Evidence(evidence))
+    AttemptResult::Done(FinalOutcome::Absent, Evidence(evidence))
 }
 
 async fn state(client: &mut Client, id: &str) -> String {
@@ -153,15 +153,15 @@ async fn a_request_that_does_not_end_says_why_and_when_it_is_tried_next() {
     bounded(async {
         let (_bed, gateway, worker, mut client) = start().await;
         let why = "loan refers to patron: list loan in erase, too";
-        let finding = Finding::new(Weight::LeavesOut, "letters shows patron and isn't listed");
-        let told = worker.report("accounts", "here", None, &[finding]).await;
+        let finding = Finding::new(Severity::Omission, "letters shows patron and isn't listed");
+        let told = worker.report_findings("accounts", "here", None, &[finding]).await;
         assert_eq!(told, Ok(true));
         let gone = Some(("missing", "there is no table reader"));
         let lasts = Duration::from_secs(60);
-        worker.tell("sessions", "here", gone, lasts).await.unwrap();
+        worker.report_target_health("sessions", "here", gone, lasts).await.unwrap();
 
         let id = client.file(None, &deletion("c-1")).await.id();
-        let fails = || How::Retry {
+        let fails = || AttemptResult::Retry {
             after: Duration::from_secs(200),
             reason: "refused",
             detail: why.to_owned(),
@@ -262,7 +262,7 @@ async fn a_target_that_is_gone_is_ended_by_a_persons_word() {
             },
         )
         .await;
-        worker.adopt(2, &now.targets).await.unwrap();
+        worker.publish_targets(2, &now.targets).await.unwrap();
 
         let read = client.get(&format!("/v1/requests/{id}")).await.body;
         let step = &read["steps"][1];
@@ -321,7 +321,7 @@ async fn what_can_never_be_carried_out_ends_once_the_person_was_filed_anew() {
         let (status, body) = decide(&mut client, &id, "supersede").await;
         assert_eq!(status, 409, "{body}");
         assert_eq!(finish(&worker, "accounts", || done(true)).await, 1);
-        let lacking = || How::Retry {
+        let lacking = || AttemptResult::Retry {
             after: Duration::from_secs(300),
             reason: "identifier",
             detail: "the request carries no email".to_owned(),
@@ -347,11 +347,11 @@ async fn what_can_never_be_carried_out_ends_once_the_person_was_filed_anew() {
 async fn what_the_rules_leave_out_is_told_with_what_to_do_and_stands_in_the_proof() {
     bounded(async {
         let (bed, gateway, worker, mut client) = start().await;
-        let history = Finding::new(Weight::LeavesOut, "trigger note fills it: list it");
-        let history = history.about("audit.history");
-        let rules = bed.workflow().targets[0].rules();
+        let history = Finding::new(Severity::Omission, "trigger note fills it: list it");
+        let history = history.with_object("audit.history");
+        let rules = bed.workflow().targets[0].rules_digest();
         let told = worker
-            .report("accounts", "here", Some(&rules), &[history])
+            .report_findings("accounts", "here", Some(&rules), &[history])
             .await;
         assert_eq!(told, Ok(true));
         let id = client.file(None, &deletion("c-1")).await.id();
@@ -380,8 +380,8 @@ async fn what_the_rules_leave_out_is_told_with_what_to_do_and_stands_in_the_proo
         let accepted =
             json!([{"target": "accounts", "omission": "audit.history", "reason": "NobodyInIt"}]);
         let accepted: Vec<AcceptedOmission> = serde_json::from_value(accepted).unwrap();
-        worker.accept(1, &accepted).await.unwrap();
-        assert_eq!(worker.resume().await, Ok(1));
+        worker.publish_accepted_omissions(1, &accepted).await.unwrap();
+        assert_eq!(worker.resume_held_requests().await, Ok(1));
         let read = client.get(&format!("/v1/requests/{id}")).await.body;
         assert_eq!(
             (&read["state"], &read["heldUp"]),

@@ -94,7 +94,7 @@ async fn bad_input_is_refused_with_words_and_good_input_is_kept_as_it_is() {
         // These values would change meaning if they were interpolated into a SQL statement, a
         // pattern or a path.
         let worker = bed.worker();
-        let keyring = Keyring::read(&bed.keys()).unwrap();
+        let keyring = Keyring::load(&bed.keys()).unwrap();
         let values = [
             "'; DROP TABLE ledger.request; --", "$1", "\\", "%_", "*", "session:*", "[a-z]?", "{customerId}",
             "../../etc/passwd", "\" OR \"\"=\"", "\u{202e}drowssap", "$(reboot)", "null", "é\u{301}",
@@ -104,10 +104,10 @@ async fn bad_input_is_refused_with_words_and_good_input_is_kept_as_it_is() {
             assert_eq!(answer.status, 201, "{value}: {answer:?}");
         }
         assert_eq!(count(&bed).await, values.len() as i64);
-        let claimed = worker.claim("accounts", "here", "w", 100, Duration::from_secs(60)).await.unwrap();
+        let claimed = worker.claim_erasures("accounts", "here", "w", 100, Duration::from_secs(60)).await.unwrap();
         let opened: BTreeSet<String> = claimed
             .iter()
-            .map(|c| keyring.open(c.step.request, c.key_epoch, &c.wrapped_key, &c.sealed).unwrap())
+            .map(|c| keyring.decrypt_identifiers(c.step.request, c.key_epoch, &c.wrapped_key, &c.ciphertext).unwrap())
             .map(|identifiers| identifiers.values("customerId")[0].clone())
             .collect();
         let wanted: BTreeSet<String> = values.iter().map(|v| (*v).to_owned()).collect();

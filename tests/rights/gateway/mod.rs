@@ -104,9 +104,9 @@ async fn a_request_from_filing_to_its_end() {
 
         // A submission notifies the workers.
         let worker = bed.worker();
-        let listener = worker.listener();
-        listener.heard().await;
-        let heard = tokio::spawn(async move { listener.heard().await });
+        let listener = worker.work_listener();
+        listener.notified().await;
+        let heard = tokio::spawn(async move { listener.notified().await });
         until("workers are notified of a submission", async || {
             client.file(None, &canary("wake")).await;
             heard.is_finished()
@@ -152,7 +152,7 @@ async fn a_request_from_filing_to_its_end() {
             assert_eq!((late.status, late.problem()), (409, "wrong-state"), "{what}");
         }
         // A request cannot be withdrawn once a worker has claimed one of its steps.
-        let claimed = worker.claim("accounts", "here", "w", 1000, Duration::from_secs(60)).await.unwrap();
+        let claimed = worker.claim_erasures("accounts", "here", "w", 1000, Duration::from_secs(60)).await.unwrap();
         assert!(claimed.iter().any(|c| c.step.request.to_string() == id));
         let late = client.post(&format!("{path}/withdraw"), &Value::Null).await;
         assert_eq!((late.status, late.problem()), (409, "wrong-state"));

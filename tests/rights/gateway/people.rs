@@ -94,13 +94,13 @@ async fn numbers_are_their_digits_and_a_person_may_have_several_addresses() {
         assert_eq!(other.problem(), "idempotency-key-reused");
 
         let (worker, lease) = (bed.worker(), Duration::from_secs(60));
-        let claimed = worker.claim("accounts", "here", "w", 9, lease).await.unwrap();
+        let claimed = worker.claim_erasures("accounts", "here", "w", 9, lease).await.unwrap();
         let [step] = claimed.as_slice() else {
             panic!("{claimed:?}");
         };
-        let keyring = Keyring::read(&bed.keys()).unwrap();
+        let keyring = Keyring::load(&bed.keys()).unwrap();
         let id = step.step.request;
-        let person = keyring.open(id, step.key_epoch, &step.wrapped_key, &step.sealed).unwrap();
+        let person = keyring.decrypt_identifiers(id, step.key_epoch, &step.wrapped_key, &step.ciphertext).unwrap();
         assert_eq!(person.values("customerId"), ["7", card]);
         let addresses: BTreeSet<_> = person.values("email").iter().map(String::as_str).collect();
         assert_eq!(addresses, BTreeSet::from(["a@x.example", "b@x.example"]));

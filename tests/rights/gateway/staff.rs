@@ -102,7 +102,7 @@ async fn a_clerks_spreadsheet_is_audited_and_waits_for_a_lead() {
         let (worker, lease) = (bed.worker(), Duration::from_secs(60));
         let claim = async || {
             worker
-                .claim("accounts", "here", "w", 9, lease)
+                .claim_erasures("accounts", "here", "w", 9, lease)
                 .await
                 .unwrap()
                 .len()
@@ -181,7 +181,7 @@ async fn staff_need_the_desks_verbs_to_refuse_and_to_deliver() {
         let bed = Bed::new().await;
         let gateway = start_gateway(&bed, &[]).await;
         let worker = bed.worker();
-        worker.adopt(1, &bed.workflow().targets).await.unwrap();
+        worker.publish_targets(1, &bed.workflow().targets).await.unwrap();
         for (kind, action, body, verb) in [
             ("deletion", "refuse", json!({"reason": "other"}), "approve"),
             (

@@ -2,10 +2,10 @@
 //! each is written to the audit log.
 
 use domicile::api::names::rights::Role;
-use domicile::ledger::acts::{Acted, Refusal, RefusalReason, Seen};
-use domicile::ledger::looks::Looked;
-use domicile::ledger::model::{Filing, Kind, State};
-use domicile::ledger::{Act, Changed, LedgerError};
+use domicile::ledger::acts::{ConditionalOutcome, Refusal, RefusalReason, RequestVersion};
+use domicile::ledger::looks::SubjectAccess;
+use domicile::ledger::model::{Submission, Kind, RequestState};
+use domicile::ledger::{RequestAction, ActionOutcome, LedgerError};
 use serde_json::{Value, json};
 use uuid::Uuid;
 
@@ -22,15 +22,15 @@ async fn record(desk: &Desk, about: Uuid) -> Vec<Value> {
         .collect()
 }
 
-fn unproven() -> Filing {
-    Filing {
+fn unproven() -> Submission {
+    Submission {
         needs_approval: true,
         ..filing("zanzibar.canary@mail.example")
     }
 }
 
-fn refused(reason: RefusalReason) -> Act {
-    Act::Refuse(Refusal {
+fn refused(reason: RefusalReason) -> RequestAction {
+    RequestAction::Refuse(Refusal {
         reason,
         section: None,
     })
@@ -42,23 +42,23 @@ async fn what_was_done_is_in_the_record_once_and_what_failed_is_not() {
         let desk = Desk::with(&both()).await;
         let id = desk.file(&unproven(), &both()).await;
         let to = now() + std::time::Duration::from_secs(90 * 86_400);
-        let extend = |reason: &str| Act::Extend {
+        let extend = |reason: &str| RequestAction::Extend {
             to,
             reason: reason.to_owned(),
         };
-        let act = async |act| desk.gateway.act(id, "user/ben", &act).await;
+        let act = async |act| desk.gateway.apply_action(id, "user/ben", &act).await;
         assert_eq!(
             act(extend("Mrs. Miller asked")).await,
-            Err(LedgerError::Refused("23514".to_owned()))
+            Err(LedgerError::Rejected("23514".to_owned()))
         );
-        for changed in [Changed::Yes, Changed::Already] {
-            assert_eq!(act(Act::Approve).await, Ok(changed));
+        for changed in [ActionOutcome::Applied, ActionOutcome::AlreadyApplied] {
+            assert_eq!(act(RequestAction::Approve).await, Ok(changed));
             assert_eq!(act(extend("complexity")).await, Ok(changed));
         }
         // A gateway of an earlier release does not pass the user.
         let old = format!("SELECT gateway.withdraw('{id}')");
         desk.root.batch_execute(&old).await.unwrap();
-        assert_eq!(act(Act::Retry).await, Ok(Changed::TooLate));
+        assert_eq!(act(RequestAction::Retry).await, Ok(ActionOutcome::TooLate));
 
         let entries = record(&desk, id).await;
         let acts: Vec<_> = entries.iter().map(|e| (&e["act"], &e["by"])).collect();
@@ -80,20 +80,20 @@ async fn of_two_who_act_at_once_one_is_told_of_the_other() {
     bounded(async {
         let desk = Desk::with(&both()).await;
         let console = desk.bed.ledger("w", Role::Desk);
-        let shown = Seen {
-            state: State::AwaitingApproval,
-            entry: 0,
+        let shown = RequestVersion {
+            state: RequestState::AwaitingApproval,
+            last_entry_id: 0,
         };
         for _ in 0..20 {
             let id = desk.file(&unproven(), &both()).await;
             let refuse = refused(RefusalReason::NotThePerson);
             let (ada, ben) = tokio::join!(
-                console.act_on_seen(id, "ada", &Act::Approve, shown),
-                console.act_on_seen(id, "ben", &refuse, shown),
+                console.apply_action_if_unchanged(id, "ada", &RequestAction::Approve, shown),
+                console.apply_action_if_unchanged(id, "ben", &refuse, shown),
             );
             let (first, second) = match (ada.unwrap(), ben.unwrap()) {
-                (Acted::Changed(Changed::Yes), Acted::Moved(Some(by))) => ("ada", by),
-                (Acted::Moved(Some(by)), Acted::Changed(Changed::Yes)) => ("ben", by),
+                (ConditionalOutcome::Attempted(ActionOutcome::Applied), ConditionalOutcome::Conflict(Some(by))) => ("ada", by),
+                (ConditionalOutcome::Conflict(Some(by)), ConditionalOutcome::Attempted(ActionOutcome::Applied)) => ("ben", by),
                 other => panic!("{other:?}"),
             };
             assert_eq!(second.by.as_deref(), Some(first));
@@ -101,24 +101,24 @@ async fn of_two_who_act_at_once_one_is_told_of_the_other() {
         }
         // A double click, or a retry after a lost response, is applied once.
         let id = desk.file(&unproven(), &both()).await;
-        let press = || console.act_on_seen(id, "ada", &Act::Approve, shown);
+        let press = || console.apply_action_if_unchanged(id, "ada", &RequestAction::Approve, shown);
         let pressed = tokio::join!(press(), press(), press());
-        let yes = || Ok(Acted::Changed(Changed::Yes));
+        let yes = || Ok(ConditionalOutcome::Attempted(ActionOutcome::Applied));
         assert_eq!(pressed, (yes(), yes(), yes()));
         assert_eq!(record(&desk, id).await.len(), 1);
         // If workers changed the state in the meantime, the conflict names no user.
-        let shown = Seen {
-            state: State::Open,
-            entry: i64::MAX,
+        let shown = RequestVersion {
+            state: RequestState::Open,
+            last_entry_id: i64::MAX,
         };
         desk.finish("a", Some(false)).await;
         desk.finish("b", Some(false)).await;
-        let late = console.act_on_seen(id, "ada", &Act::Withdraw, shown).await;
-        assert_eq!(late, Ok(Acted::Moved(None)));
+        let late = console.apply_action_if_unchanged(id, "ada", &RequestAction::Withdraw, shown).await;
+        assert_eq!(late, Ok(ConditionalOutcome::Conflict(None)));
         let nobody = console
-            .act_on_seen(Uuid::nil(), "ada", &Act::Retry, shown)
+            .apply_action_if_unchanged(Uuid::nil(), "ada", &RequestAction::Retry, shown)
             .await;
-        assert_eq!(nobody, Ok(Acted::Changed(Changed::Unknown)));
+        assert_eq!(nobody, Ok(ConditionalOutcome::Attempted(ActionOutcome::NotFound)));
     })
     .await;
 }
@@ -128,20 +128,20 @@ async fn a_refused_request_ends_with_its_reason_unless_somebody_was_erased() {
     bounded(async {
         let desk = Desk::with(&both()).await;
         let refuse = async |id| {
-            let act = Act::Refuse(Refusal {
+            let act = RequestAction::Refuse(Refusal {
                 reason: RefusalReason::Exempt,
                 section: Some("Art. 17(3)(b)".to_owned()),
             });
-            desk.gateway.act(id, "ben", &act).await
+            desk.gateway.apply_action(id, "ben", &act).await
         };
         for (kind, state) in [
-            (Kind::Deletion, State::Withdrawn),
-            (Kind::Correction, State::Closed),
+            (Kind::Deletion, RequestState::Withdrawn),
+            (Kind::Correction, RequestState::Closed),
         ] {
-            let filing = Filing { kind, ..unproven() };
+            let filing = Submission { kind, ..unproven() };
             let id = desk.file(&filing, &both()).await;
-            assert_eq!(refuse(id).await, Ok(Changed::Yes));
-            assert_eq!(refuse(id).await, Ok(Changed::Already));
+            assert_eq!(refuse(id).await, Ok(ActionOutcome::Applied));
+            assert_eq!(refuse(id).await, Ok(ActionOutcome::AlreadyApplied));
             let view = desk.read(id).await;
             let decision = view.decision.unwrap();
             assert_eq!(view.state, state);
@@ -151,12 +151,12 @@ async fn a_refused_request_ends_with_its_reason_unless_somebody_was_erased() {
             );
             // A refusal is not a withdrawal by the data subject, even where both lead to the same
             // state.
-            let withdrawn = desk.gateway.act(id, "ben", &Act::Withdraw).await;
-            assert_eq!(withdrawn, Ok(Changed::TooLate));
+            let withdrawn = desk.gateway.apply_action(id, "ben", &RequestAction::Withdraw).await;
+            assert_eq!(withdrawn, Ok(ActionOutcome::TooLate));
         }
         let begun = desk.file(&filing("a@mail.example"), &both()).await;
         desk.finish("a", Some(true)).await;
-        assert_eq!(refuse(begun).await, Ok(Changed::TooLate));
+        assert_eq!(refuse(begun).await, Ok(ActionOutcome::TooLate));
         assert_eq!(record(&desk, begun).await, Vec::<Value>::new());
         let row = desk
             .root
@@ -173,12 +173,12 @@ async fn the_record_is_kept_as_long_as_requests_are() {
         let (open, ended) = (unproven(), unproven());
         let open = desk.file(&open, &both()).await;
         let ended = desk.file(&ended, &both()).await;
-        desk.gateway.act(open, "ben", &Act::Approve).await.unwrap();
+        desk.gateway.apply_action(open, "ben", &RequestAction::Approve).await.unwrap();
         desk.gateway
-            .act(ended, "ben", &Act::Withdraw)
+            .apply_action(ended, "ben", &RequestAction::Withdraw)
             .await
             .unwrap();
-        assert_eq!(desk.worker.forget_old(1).await, Ok(0));
+        assert_eq!(desk.worker.purge_closed_requests(1).await, Ok(0));
         assert_eq!(record(&desk, ended).await.len(), 1);
         desk.root
             .batch_execute(
@@ -187,7 +187,7 @@ async fn the_record_is_kept_as_long_as_requests_are() {
             )
             .await
             .unwrap();
-        assert_eq!(desk.worker.forget_old(1).await, Ok(1));
+        assert_eq!(desk.worker.purge_closed_requests(1).await, Ok(1));
         assert_eq!(record(&desk, ended).await.len(), 0);
         let mentions = "SELECT DISTINCT request FROM ledger.mention";
         let left = desk.root.query_one(mentions, &[]).await.unwrap();
@@ -207,10 +207,10 @@ async fn nobody_sees_who_asked_before_the_look_is_certain() {
         let desk = Desk::with(&both()).await;
         let console = desk.bed.ledger("w", Role::Desk);
         let id = desk.file(&unproven(), &both()).await;
-        let Looked::At(sealed) = console.look(id, "ada").await.unwrap() else {
+        let SubjectAccess::Granted(sealed) = console.access_subject(id, "ada").await.unwrap() else {
             panic!("access was not granted");
         };
-        let opened = desk.keyring.open(id, sealed.key_epoch, &sealed.wrapped_key, &sealed.sealed);
+        let opened = desk.keyring.decrypt_identifiers(id, sealed.key_epoch, &sealed.wrapped_key, &sealed.ciphertext);
         assert_eq!(opened.unwrap().values("email"), ["zanzibar.canary@mail.example"]);
         assert_eq!(record(&desk, id).await.len(), 1);
 
@@ -232,19 +232,19 @@ async fn nobody_sees_who_asked_before_the_look_is_certain() {
         let many = "INSERT INTO ledger.record (request, entry) \
              SELECT gen_random_uuid(), '{\"act\": \"look\", \"by\": \"ada\"}' FROM generate_series(1, 500)";
         desk.root.batch_execute(many).await.unwrap();
-        assert_eq!(console.look(id, "ada").await, Ok(Looked::TooMany));
-        assert!(matches!(console.look(id, "ben").await, Ok(Looked::At(_))));
+        assert_eq!(console.access_subject(id, "ada").await, Ok(SubjectAccess::RateLimited));
+        assert!(matches!(console.access_subject(id, "ben").await, Ok(SubjectAccess::Granted(_))));
         // A lead can reset another user's access limit, but not their own.
-        assert_eq!(console.stopped().await, Ok(vec!["ada".to_owned()]));
+        assert_eq!(console.rate_limited_users().await, Ok(vec!["ada".to_owned()]));
         for (user, who, permitted) in [("ada", "ada", false), ("ben", "ada", false), ("ada", "ben", true), ("ada", "ben", false)] {
-            assert_eq!(console.permit(user, who).await, Ok(permitted), "{who} resets the limit of {user}");
+            assert_eq!(console.reset_access_limit(user, who).await, Ok(permitted), "{who} resets the limit of {user}");
         }
-        assert!(matches!(console.look(id, "ada").await, Ok(Looked::At(_))));
-        assert_eq!(console.stopped().await, Ok(Vec::new()));
+        assert!(matches!(console.access_subject(id, "ada").await, Ok(SubjectAccess::Granted(_))));
+        assert_eq!(console.rate_limited_users().await, Ok(Vec::new()));
         desk.root.batch_execute(many).await.unwrap();
-        assert_eq!(console.look(id, "ada").await, Ok(Looked::TooMany));
-        desk.gateway.act(id, "ben", &Act::Withdraw).await.unwrap();
-        assert_eq!(console.look(id, "ben").await, Ok(Looked::Gone));
+        assert_eq!(console.access_subject(id, "ada").await, Ok(SubjectAccess::RateLimited));
+        desk.gateway.apply_action(id, "ben", &RequestAction::Withdraw).await.unwrap();
+        assert_eq!(console.access_subject(id, "ben").await, Ok(SubjectAccess::NotFound));
     })
     .await;
 }

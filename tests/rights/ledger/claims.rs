@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use domicile::api::names::rights::Role;
 use domicile::ledger::model::Evidence;
-use domicile::ledger::model::Outcome;
-use domicile::ledger::{Act, Changed, Claimed, How, Lease};
+use domicile::ledger::model::FinalOutcome;
+use domicile::ledger::{RequestAction, ActionOutcome, ClaimedStep, AttemptResult, Lease};
 use uuid::Uuid;
 
 use super::bed::*;
@@ -31,20 +31,20 @@ async fn eight_that_claim_at_once_never_get_the_same_and_keep_the_order() {
                     it.received_at = received;
                     let due =
                         received + Duration::from_secs(86_400 + (n * 7_919 + batch * 13) % 5_000);
-                    keyring.seal(&it, None, due).unwrap()
+                    keyring.encrypt_submission(&it, None, due).unwrap()
                 })
                 .collect();
-            gateway.file(&filings, &targets).await.unwrap();
+            gateway.submit(&filings, &targets).await.unwrap();
         }
         let worker = bed.ledger("w", Role::Worker);
         let mut tasks = Vec::new();
         for n in 0..8 {
             let worker = worker.clone();
             tasks.push(tokio::spawn(async move {
-                let mut mine: Vec<Claimed> = Vec::new();
+                let mut mine: Vec<ClaimedStep> = Vec::new();
                 loop {
                     let some = worker
-                        .claim("crm", HERE, &format!("w{n}"), 10, LEASE)
+                        .claim_erasures("crm", HERE, &format!("w{n}"), 10, LEASE)
                         .await
                         .unwrap();
                     if some.is_empty() {
@@ -88,7 +88,7 @@ async fn by_deadline_then_by_receipt_also_across_regions_that_changed() {
             let mut it = filing(&format!("{n}@example.org"));
             it.received_at = now + Duration::from_secs(received);
             let due = now + Duration::from_secs(86_400 * due);
-            let it = keyring.seal(&it, None, due).unwrap();
+            let it = keyring.encrypt_submission(&it, None, due).unwrap();
             // The target's regions change between submissions and are listed in a different order.
             let regions: &[&str] = if n % 2 == 0 {
                 &[HERE]
@@ -96,7 +96,7 @@ async fn by_deadline_then_by_receipt_also_across_regions_that_changed() {
                 &["there", HERE]
             };
             gateway
-                .file(std::slice::from_ref(&it), &[target("crm", regions)])
+                .submit(std::slice::from_ref(&it), &[target("crm", regions)])
                 .await
                 .unwrap();
             expected.push((due, it.received_at, it.id));
@@ -128,12 +128,12 @@ async fn a_lease_that_ran_out_is_anothers_and_the_first_changes_nothing() {
         );
         let it = sealed(&keyring, &filing("a@example.org"), 30);
         gateway
-            .file(std::slice::from_ref(&it), &[target("crm", &[HERE])])
+            .submit(std::slice::from_ref(&it), &[target("crm", &[HERE])])
             .await
             .unwrap();
         let short = Duration::from_millis(100);
         let stalled = worker
-            .claim("crm", HERE, "stalled", 1, short)
+            .claim_erasures("crm", HERE, "stalled", 1, short)
             .await
             .unwrap();
         let mut second = Vec::new();
@@ -146,10 +146,10 @@ async fn a_lease_that_ran_out_is_anothers_and_the_first_changes_nothing() {
         assert_ne!(second[0].lease, stalled[0].lease);
         // The expired lease counts as a failure, which makes a crashed worker visible.
         assert_eq!((second[0].attempts, second[0].failures), (2, 1));
-        assert_eq!(worker.finish(&[absent(&stalled[0])]).await, Ok(vec![false]));
+        assert_eq!(worker.finish_steps(&[absent(&stalled[0])]).await, Ok(vec![false]));
         assert_eq!(
             worker
-                .renew(
+                .renew_leases(
                     &[
                         (stalled[0].step, stalled[0].lease),
                         (second[0].step, second[0].lease)
@@ -161,12 +161,12 @@ async fn a_lease_that_ran_out_is_anothers_and_the_first_changes_nothing() {
         );
         let mut guessed = absent(&second[0]);
         guessed.lease = Lease(Uuid::now_v7());
-        assert_eq!(worker.finish(&[guessed]).await, Ok(vec![false]));
-        let view = gateway.read(it.id).await.unwrap().unwrap();
+        assert_eq!(worker.finish_steps(&[guessed]).await, Ok(vec![false]));
+        let view = gateway.get_request(it.id).await.unwrap().unwrap();
         assert_eq!(view.steps[0].outcome, None);
         assert_eq!(
             worker
-                .finish(&[absent(&stalled[0]), absent(&second[0])])
+                .finish_steps(&[absent(&stalled[0]), absent(&second[0])])
                 .await,
             Ok(vec![false, true])
         );
@@ -187,7 +187,7 @@ async fn a_claim_that_a_failover_forgot_counts_for_nothing() {
         );
         let it = sealed(&keyring, &filing("a@example.org"), 30);
         gateway
-            .file(&[it], &[target("crm", &[HERE])])
+            .submit(&[it], &[target("crm", &[HERE])])
             .await
             .unwrap();
         root.batch_execute("CREATE TABLE public.before AS SELECT * FROM ledger.step")
@@ -201,7 +201,7 @@ async fn a_claim_that_a_failover_forgot_counts_for_nothing() {
         .await
         .unwrap();
         assert_eq!(
-            worker.finish(&[absent(&forgotten[0])]).await,
+            worker.finish_steps(&[absent(&forgotten[0])]).await,
             Ok(vec![false]),
             "the step is not leased"
         );
@@ -209,10 +209,10 @@ async fn a_claim_that_a_failover_forgot_counts_for_nothing() {
         // A counter could not serve as the lease ID, because it has the same value for both claims.
         assert_eq!(second[0].attempts, forgotten[0].attempts);
         assert_eq!(
-            worker.finish(&[absent(&forgotten[0])]).await,
+            worker.finish_steps(&[absent(&forgotten[0])]).await,
             Ok(vec![false])
         );
-        assert_eq!(worker.finish(&[absent(&second[0])]).await, Ok(vec![true]));
+        assert_eq!(worker.finish_steps(&[absent(&second[0])]).await, Ok(vec![true]));
     })
     .await;
 }
@@ -236,7 +236,7 @@ async fn the_last_two_steps_finished_at_once_close_the_request() {
             let filings: Vec<_> = (0..40)
                 .map(|n| sealed(&keyring, &filing(&format!("{round}-{n}@example.org")), 30))
                 .collect();
-            gateway.file(&filings, &targets).await.unwrap();
+            gateway.submit(&filings, &targets).await.unwrap();
             let mut tasks = Vec::new();
             for target in ["a", "b", "c"] {
                 let worker = worker.clone();
@@ -251,7 +251,7 @@ async fn the_last_two_steps_finished_at_once_close_the_request() {
                     });
                     for some in claimed.chunks(13) {
                         let some: Vec<_> = some.iter().map(absent).collect();
-                        assert!(worker.finish(&some).await.unwrap().iter().all(|b| *b));
+                        assert!(worker.finish_steps(&some).await.unwrap().iter().all(|b| *b));
                     }
                 }));
             }
@@ -289,35 +289,35 @@ async fn given_back_untouched_unproven_and_raised() {
         it.received_at = now() - Duration::from_secs(86_400 * 9);
         let it = sealed(&keyring, &it, 10);
         gateway
-            .file(std::slice::from_ref(&it), &targets)
+            .submit(std::slice::from_ref(&it), &targets)
             .await
             .unwrap();
         assert_eq!(
-            observer.counts().await.unwrap().steps[0].raised,
+            observer.counts().await.unwrap().steps[0].at_risk,
             0,
             "nothing failed yet"
         );
 
         let first = claim(&worker, "crm", 1).await;
         // A released step keeps its unverified erasure evidence until a later attempt verifies it.
-        let mut back = finished(&first[0], How::Release);
-        back.erased = Some(evidence());
-        assert_eq!(worker.finish(&[back]).await, Ok(vec![true]));
+        let mut back = finished(&first[0], AttemptResult::Release);
+        back.unverified_evidence = Some(evidence());
+        assert_eq!(worker.finish_steps(&[back]).await, Ok(vec![true]));
         assert_eq!(
-            gateway.act(it.id, "ben", &Act::Withdraw).await,
-            Ok(Changed::TooLate)
+            gateway.apply_action(it.id, "ben", &RequestAction::Withdraw).await,
+            Ok(ActionOutcome::TooLate)
         );
         let second = claim(&worker, "crm", 1).await;
         assert_eq!((second[0].attempts, second[0].failures), (1, 0));
-        assert_eq!(second[0].erasure, Some(evidence()));
+        assert_eq!(second[0].prior_evidence, Some(evidence()));
 
         // A target-wide failure counts every pending step of the target as failing and reports its
         // cause.
         let lasts = Duration::from_secs(60);
         let trouble = Some(("credentials", "no password"));
-        worker.tell("crm", HERE, trouble, lasts).await.unwrap();
+        worker.report_target_health("crm", HERE, trouble, lasts).await.unwrap();
         let counts = observer.counts().await.unwrap();
-        let held_up = counts.steps[0].held_up.as_ref().unwrap();
+        let held_up = counts.steps[0].target_failure.as_ref().unwrap();
         assert_eq!(
             (
                 counts.steps[0].failing,
@@ -326,25 +326,25 @@ async fn given_back_untouched_unproven_and_raised() {
             ),
             (1, "credentials", "no password")
         );
-        let view = gateway.read(it.id).await.unwrap().unwrap();
-        assert_eq!(view.steps[0].held_up.as_ref(), Some(held_up));
-        worker.tell("crm", HERE, None, lasts).await.unwrap();
+        let view = gateway.get_request(it.id).await.unwrap().unwrap();
+        assert_eq!(view.steps[0].target_failure.as_ref(), Some(held_up));
+        worker.report_target_health("crm", HERE, None, lasts).await.unwrap();
         let counts = observer.counts().await.unwrap();
         assert_eq!(
-            (counts.steps[0].failing, &counts.steps[0].held_up),
+            (counts.steps[0].failing, &counts.steps[0].target_failure),
             (0, &None)
         );
 
         // A success without evidence counts as a failed attempt.
-        let unproven = finished(&second[0], How::Done(Outcome::Absent, Evidence::default()));
-        assert_eq!(worker.finish(&[unproven]).await, Ok(vec![true]));
-        let view = gateway.read(it.id).await.unwrap().unwrap();
+        let unproven = finished(&second[0], AttemptResult::Done(FinalOutcome::Absent, Evidence::default()));
+        assert_eq!(worker.finish_steps(&[unproven]).await, Ok(vec![true]));
+        let view = gateway.get_request(it.id).await.unwrap().unwrap();
         assert_eq!(view.steps[0].outcome, None);
         assert_eq!(view.steps[0].last_failure.as_deref(), Some("no-evidence"));
         assert_eq!(claim(&worker, "crm", 1).await, [], "the step is backing off");
 
         let counts = observer.counts().await.unwrap();
-        assert_eq!((counts.steps[0].raised, counts.steps[0].waiting), (1, 1));
+        assert_eq!((counts.steps[0].at_risk, counts.steps[0].waiting), (1, 1));
         assert_eq!(
             (
                 counts.requests[0].within_day,
@@ -383,28 +383,28 @@ async fn old_records_are_forgotten_and_who_was_erased_is_not() {
             .map(|n| sealed(&keyring, &filing(&format!("{n}@example.org")), 30))
             .collect();
         gateway
-            .file(&filings, &[target("crm", &[HERE])])
+            .submit(&filings, &[target("crm", &[HERE])])
             .await
             .unwrap();
         gateway
-            .act(filings[9].id, "ben", &Act::Withdraw)
+            .apply_action(filings[9].id, "ben", &RequestAction::Withdraw)
             .await
             .unwrap();
         let claimed = claim(&worker, "crm", 100).await;
         let all: Vec<_> = claimed.iter().map(absent).collect();
-        worker.finish(&all).await.unwrap();
-        assert_eq!(worker.forget_old(1).await, Ok(0));
-        assert!(worker.forget_old(0).await.is_err());
+        worker.finish_steps(&all).await.unwrap();
+        assert_eq!(worker.purge_closed_requests(1).await, Ok(0));
+        assert!(worker.purge_closed_requests(0).await.is_err());
         root.execute(
             "UPDATE ledger.closed SET closed_at = now() - interval '25 months' WHERE id = ANY ($1)",
             &[&filings[5..].iter().map(|f| f.id).collect::<Vec<_>>()],
         )
         .await
         .unwrap();
-        assert_eq!(worker.forget_old(24).await, Ok(5));
-        assert_eq!(worker.forget_old(24).await, Ok(0));
-        assert!(gateway.read(filings[0].id).await.unwrap().is_some());
-        assert_eq!(gateway.read(filings[9].id).await, Ok(None));
+        assert_eq!(worker.purge_closed_requests(24).await, Ok(5));
+        assert_eq!(worker.purge_closed_requests(24).await, Ok(0));
+        assert!(gateway.get_request(filings[0].id).await.unwrap().is_some());
+        assert_eq!(gateway.get_request(filings[9].id).await, Ok(None));
         let erased: i64 = root
             .query_one("SELECT count(*) FROM ledger.erased", &[])
             .await

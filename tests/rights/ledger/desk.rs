@@ -1,10 +1,10 @@
 //! A fixture for one workflow's ledger, with helpers that act as the gateway and as a worker.
 
 use domicile::api::names::rights::Role;
-use domicile::ledger::model::{Evidence, Filing, Outcome, State};
+use domicile::ledger::model::{Evidence, Submission, FinalOutcome, RequestState};
 use domicile::ledger::sealing::Keyring;
 use domicile::ledger::workflow_file::Target;
-use domicile::ledger::{Counts, Finished, How, Ledger, RequestView};
+use domicile::ledger::{LedgerCounts, FinishedStep, AttemptResult, Ledger, RequestView};
 use uuid::Uuid;
 
 use super::bed::*;
@@ -58,13 +58,13 @@ impl Desk {
     /// Creates a ledger whose workers have published `targets`.
     pub async fn with(targets: &[Target]) -> Self {
         let desk = Self::new().await;
-        desk.worker.adopt(1, targets).await.unwrap();
+        desk.worker.publish_targets(1, targets).await.unwrap();
         desk
     }
 
-    pub async fn file(&self, filing: &Filing, targets: &[Target]) -> Uuid {
+    pub async fn file(&self, filing: &Submission, targets: &[Target]) -> Uuid {
         let it = sealed(&self.keyring, filing, 30);
-        let filed = self.gateway.file(&[it], targets).await;
+        let filed = self.gateway.submit(&[it], targets).await;
         filed.unwrap();
         filing.id
     }
@@ -73,33 +73,33 @@ impl Desk {
     /// number of steps.
     pub async fn finish(&self, target: &str, found: Option<bool>) -> usize {
         let claimed = claim(&self.worker, target, 100).await;
-        let done = || How::Done(Outcome::Absent, said(found));
+        let done = || AttemptResult::Done(FinalOutcome::Absent, said(found));
         let results: Vec<_> = claimed.iter().map(|c| finished(c, done())).collect();
-        let taken = self.worker.finish(&results).await.unwrap();
+        let taken = self.worker.finish_steps(&results).await.unwrap();
         assert!(taken.iter().all(|taken| *taken));
         results.len()
     }
 
     /// Claims the next step of `target` and reports `result` for it.
-    pub async fn end_first(&self, target: &str, how: How) {
+    pub async fn end_first(&self, target: &str, how: AttemptResult) {
         let claimed = claim(&self.worker, target, 1).await;
         self.end(finished(&claimed[0], how)).await;
     }
 
     /// Reports the result of a claimed step, and asserts that the ledger accepts it.
-    pub async fn end(&self, step: Finished) {
-        assert_eq!(self.worker.finish(&[step]).await, Ok(vec![true]));
+    pub async fn end(&self, step: FinishedStep) {
+        assert_eq!(self.worker.finish_steps(&[step]).await, Ok(vec![true]));
     }
 
     pub async fn read(&self, id: Uuid) -> RequestView {
-        self.gateway.read(id).await.unwrap().unwrap()
+        self.gateway.get_request(id).await.unwrap().unwrap()
     }
 
-    pub async fn state(&self, id: Uuid) -> State {
+    pub async fn state(&self, id: Uuid) -> RequestState {
         self.read(id).await.state
     }
 
-    pub async fn counts(&self) -> Counts {
+    pub async fn counts(&self) -> LedgerCounts {
         self.observer.counts().await.unwrap()
     }
 }
@@ -116,15 +116,15 @@ pub fn said(found: Option<bool>) -> Evidence {
 }
 
 /// Returns a deletion request for a new data subject.
-pub fn reviewed(reviewed: bool) -> Filing {
-    Filing {
-        reviewed,
+pub fn reviewed(reviewed: bool) -> Submission {
+    Submission {
+        review_if_no_match: reviewed,
         ..filing(&format!("{}@example.org", Uuid::now_v7()))
     }
 }
 
-pub fn ended(counts: &Counts, state: State) -> u64 {
-    let of = counts.ended.iter().find(|ended| ended.state == state);
+pub fn ended(counts: &LedgerCounts, state: RequestState) -> u64 {
+    let of = counts.recently_closed.iter().find(|ended| ended.state == state);
     of.map_or(0, |ended| ended.count)
 }
 

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use domicile::ledger::model::{Finding, Outcome, State, Weight};
+use domicile::ledger::model::{Finding, FinalOutcome, RequestState, Severity};
 use domicile::ledger::workflow_file::LostKeys;
-use domicile::ledger::{Act, Changed, How, StepState};
+use domicile::ledger::{RequestAction, ActionOutcome, AttemptResult, StepState};
 use jiff::tz::TimeZone;
 
 use super::bed::*;
@@ -25,32 +25,32 @@ async fn who_was_found_nowhere_ends_apart_from_who_was_erased() {
                 "no match, with manual review",
                 one(Some(false)),
                 true,
-                State::InReview,
+                RequestState::InReview,
             ),
             (
                 "no match",
                 one(Some(false)),
                 false,
-                State::NobodyFound,
+                RequestState::NobodyFound,
             ),
-            ("a match in one target", one(Some(true)), false, State::Closed),
+            ("a match in one target", one(Some(true)), false, RequestState::Closed),
             (
                 "unknown match, from a lost response or an earlier release",
                 one(None),
                 false,
-                State::Closed,
+                RequestState::Closed,
             ),
         ] {
             let id = desk.file(&reviewed(review), &both).await;
             assert_eq!(desk.finish("a", first).await, 1);
-            assert_eq!(desk.state(id).await, State::Open);
+            assert_eq!(desk.state(id).await, RequestState::Open);
             assert_eq!(desk.finish("b", second).await, 1);
             assert_eq!(desk.state(id).await, expected, "{what}");
-            if expected == State::InReview {
+            if expected == RequestState::InReview {
                 // A reviewer retries the request, which again finds no match, and then closes it.
                 assert_eq!(
-                    desk.gateway.act(id, "ben", &Act::Retry).await,
-                    Ok(Changed::Yes)
+                    desk.gateway.apply_action(id, "ben", &RequestAction::Retry).await,
+                    Ok(ActionOutcome::Applied)
                 );
                 assert!(
                     desk.read(id)
@@ -62,25 +62,25 @@ async fn who_was_found_nowhere_ends_apart_from_who_was_erased() {
                 desk.finish("a", Some(false)).await;
                 assert_eq!(
                     desk.gateway
-                        .act(id, "desk", &Act::Close { outcome: None })
+                        .apply_action(id, "desk", &RequestAction::Close { outcome: None })
                         .await,
-                    Ok(Changed::TooLate)
+                    Ok(ActionOutcome::TooLate)
                 );
                 desk.finish("b", Some(false)).await;
                 assert_eq!(
                     desk.gateway
-                        .act(id, "desk", &Act::Close { outcome: None })
+                        .apply_action(id, "desk", &RequestAction::Close { outcome: None })
                         .await,
-                    Ok(Changed::Yes)
+                    Ok(ActionOutcome::Applied)
                 );
                 assert_eq!(
                     desk.gateway
-                        .act(id, "desk", &Act::Close { outcome: None })
+                        .apply_action(id, "desk", &RequestAction::Close { outcome: None })
                         .await,
-                    Ok(Changed::Already)
+                    Ok(ActionOutcome::AlreadyApplied)
                 );
                 let view = desk.read(id).await;
-                assert_eq!(view.state, State::NobodyFound);
+                assert_eq!(view.state, RequestState::NobodyFound);
                 assert_eq!(view.decision.unwrap().by, "desk");
                 assert!(
                     view.steps
@@ -92,8 +92,8 @@ async fn who_was_found_nowhere_ends_apart_from_who_was_erased() {
         let counts = desk.counts().await;
         assert_eq!(
             (
-                ended(&counts, State::NobodyFound),
-                ended(&counts, State::Closed)
+                ended(&counts, RequestState::NobodyFound),
+                ended(&counts, RequestState::Closed)
             ),
             (2, 2)
         );
@@ -104,7 +104,7 @@ async fn who_was_found_nowhere_ends_apart_from_who_was_erased() {
         let short = Duration::from_millis(50);
         let dead = desk
             .worker
-            .claim("a", HERE, "dead", 1, short)
+            .claim_erasures("a", HERE, "dead", 1, short)
             .await
             .unwrap();
         let mut next = Vec::new();
@@ -113,25 +113,25 @@ async fn who_was_found_nowhere_ends_apart_from_who_was_erased() {
             !next.is_empty()
         })
         .await;
-        assert_eq!(dead[0].erasure, None);
-        let left = next[0].erasure.clone().unwrap();
+        assert_eq!(dead[0].prior_evidence, None);
+        let left = next[0].prior_evidence.clone().unwrap();
         assert!(!left.0.is_empty() && left.found().is_none());
         // Releasing the step does not clear the possible erasure.
-        desk.end(finished(&next[0], How::Release)).await;
+        desk.end(finished(&next[0], AttemptResult::Release)).await;
         assert_eq!(
-            desk.gateway.act(id, "ben", &Act::Withdraw).await,
-            Ok(Changed::TooLate)
+            desk.gateway.apply_action(id, "ben", &RequestAction::Withdraw).await,
+            Ok(ActionOutcome::TooLate)
         );
         let again = claim(&desk.worker, "a", 1).await;
-        assert_eq!(again[0].erasure, Some(left));
+        assert_eq!(again[0].prior_evidence, Some(left));
 
         // A request can be withdrawn if every finished step reports no match, because nothing was
         // erased.
-        for (found, expected) in [(Some(false), Changed::Yes), (None, Changed::TooLate)] {
+        for (found, expected) in [(Some(false), ActionOutcome::Applied), (None, ActionOutcome::TooLate)] {
             let id = desk.file(&reviewed(true), &both).await;
             assert_eq!(desk.finish("b", found).await, 1);
             assert_eq!(
-                desk.gateway.act(id, "ben", &Act::Withdraw).await,
+                desk.gateway.apply_action(id, "ben", &RequestAction::Withdraw).await,
                 Ok(expected)
             );
         }
@@ -152,37 +152,37 @@ async fn a_request_ends_only_when_it_is_done_in_every_target_that_the_workflow_h
         let open = desk.file(&reviewed(false), &one).await;
         let review = desk.file(&reviewed(true), &one).await;
         desk.finish("a", Some(false)).await;
-        assert_eq!(desk.state(review).await, State::InReview);
-        assert_eq!(desk.state(open).await, State::NobodyFound);
+        assert_eq!(desk.state(review).await, RequestState::InReview);
+        assert_eq!(desk.state(open).await, RequestState::NobodyFound);
         let open = desk.file(&reviewed(false), &one).await;
 
         // Target `b` is added to the workflow.
-        desk.worker.adopt(2, &both).await.unwrap();
+        desk.worker.publish_targets(2, &both).await.unwrap();
         // A worker with the older revision has no effect.
-        desk.worker.adopt(1, &one).await.unwrap();
+        desk.worker.publish_targets(1, &one).await.unwrap();
         assert_eq!(
-            desk.gateway.act(waits, "ben", &Act::Approve).await,
-            Ok(Changed::Yes)
+            desk.gateway.apply_action(waits, "ben", &RequestAction::Approve).await,
+            Ok(ActionOutcome::Applied)
         );
         assert_eq!(desk.read(waits).await.steps.len(), 2);
         assert_eq!(desk.finish("a", Some(true)).await, 2);
         assert_eq!(
             desk.state(open).await,
-            State::Open,
+            RequestState::Open,
             "target b is still pending"
         );
         // Target `b` has not been searched yet, so the request cannot be closed as having no match.
         assert_eq!(
             desk.gateway
-                .act(review, "desk", &Act::Close { outcome: None })
+                .apply_action(review, "desk", &RequestAction::Close { outcome: None })
                 .await,
-            Ok(Changed::TooLate)
+            Ok(ActionOutcome::TooLate)
         );
-        assert_eq!(desk.state(review).await, State::Open);
+        assert_eq!(desk.state(review).await, RequestState::Open);
         assert_eq!(desk.finish("b", Some(true)).await, 3);
         for id in [waits, open, review] {
             let view = desk.read(id).await;
-            assert_eq!((view.state, view.steps.len()), (State::Closed, 2));
+            assert_eq!((view.state, view.steps.len()), (RequestState::Closed, 2));
         }
 
         // Target `b` is decommissioned. Its pending steps end only when a user retires it.
@@ -190,10 +190,10 @@ async fn a_request_ends_only_when_it_is_done_in_every_target_that_the_workflow_h
         let alone = desk.file(&reviewed(false), &[b]).await;
         desk.finish("a", Some(false)).await;
         assert_eq!(
-            desk.gateway.retire("b", "switched-off", "desk").await,
+            desk.gateway.retire_target("b", "switched-off", "desk").await,
             Ok(None)
         );
-        desk.worker.adopt(3, &one).await.unwrap();
+        desk.worker.publish_targets(3, &one).await.unwrap();
         assert!(desk.read(stuck).await.steps[1].retired);
         assert!(
             desk.counts()
@@ -203,17 +203,17 @@ async fn a_request_ends_only_when_it_is_done_in_every_target_that_the_workflow_h
                 .any(|s| s.target == "b" && s.retired)
         );
         assert_eq!(
-            desk.gateway.retire("b", "switched-off", "desk").await,
+            desk.gateway.retire_target("b", "switched-off", "desk").await,
             Ok(Some(2))
         );
         assert_eq!(
-            desk.gateway.retire("b", "switched-off", "desk").await,
+            desk.gateway.retire_target("b", "switched-off", "desk").await,
             Ok(Some(0))
         );
         let view = desk.read(stuck).await;
         // None of the remaining targets had a match.
-        assert_eq!(view.state, State::NobodyFound);
-        assert_eq!(view.steps[1].outcome, Some(Outcome::Retired));
+        assert_eq!(view.state, RequestState::NobodyFound);
+        assert_eq!(view.steps[1].outcome, Some(FinalOutcome::Retired));
         let record = &view.steps[1].evidence.as_ref().unwrap().0;
         assert_eq!(
             (record["by"].as_str(), record["reason"].as_str()),
@@ -221,12 +221,12 @@ async fn a_request_ends_only_when_it_is_done_in_every_target_that_the_workflow_h
         );
         // A request whose only target was retired runs against the current targets, and against the
         // retired one again if it is added back.
-        assert_eq!(desk.state(alone).await, State::Open);
-        desk.worker.adopt(4, &both).await.unwrap();
+        assert_eq!(desk.state(alone).await, RequestState::Open);
+        desk.worker.publish_targets(4, &both).await.unwrap();
         assert_eq!(desk.finish("a", Some(false)).await, 1);
-        assert_eq!(desk.state(alone).await, State::Open);
+        assert_eq!(desk.state(alone).await, RequestState::Open);
         assert_eq!(desk.finish("b", Some(true)).await, 1);
-        assert_eq!(desk.state(alone).await, State::Closed);
+        assert_eq!(desk.state(alone).await, RequestState::Closed);
     })
     .await;
 }
@@ -239,8 +239,8 @@ async fn a_target_that_moved_takes_its_steps_along_and_what_failed_is_hurried() 
         let id = desk.file(&reviewed(false), &there).await;
         assert_eq!(claim(&desk.worker, "a", 1).await, []);
         // The workflow's revision is unchanged, because it is the target's store that moved.
-        desk.worker.adopt(1, &[target("a", &[HERE])]).await.unwrap();
-        let retry = How::Retry {
+        desk.worker.publish_targets(1, &[target("a", &[HERE])]).await.unwrap();
+        let retry = AttemptResult::Retry {
             after: Duration::from_secs(3_600),
             reason: "refused",
             detail: "x".repeat(600),
@@ -256,31 +256,31 @@ async fn a_target_that_moved_takes_its_steps_along_and_what_failed_is_hurried() 
             ("refused", 500)
         );
         assert_eq!(claim(&desk.worker, "a", 1).await, []);
-        assert_eq!(desk.worker.hurry("a").await, Ok(1));
-        assert_eq!(desk.worker.hurry("a").await, Ok(0));
+        assert_eq!(desk.worker.retry_failed_steps("a").await, Ok(1));
+        assert_eq!(desk.worker.retry_failed_steps("a").await, Ok(0));
         assert_eq!(claim(&desk.worker, "a", 1).await.len(), 1);
 
         // Only findings from the target's current regions are kept, until a worker there stops
         // reporting them.
-        let finding = Finding::new(Weight::Fails, "table a isn't there");
+        let finding = Finding::new(Severity::Blocking, "table a isn't there");
         for region in [HERE, "there"] {
             desk.worker
-                .report("a", region, None, std::slice::from_ref(&finding))
+                .report_findings("a", region, None, std::slice::from_ref(&finding))
                 .await
                 .unwrap();
         }
-        desk.worker.adopt(2, &[target("a", &[HERE])]).await.unwrap();
+        desk.worker.publish_targets(2, &[target("a", &[HERE])]).await.unwrap();
         let found = desk.counts().await.findings;
         assert_eq!(
             (found.len(), &found[0].finding, found[0].region.as_str()),
             (1, &finding, HERE)
         );
-        desk.worker.report("a", HERE, None, &[]).await.unwrap();
+        desk.worker.report_findings("a", HERE, None, &[]).await.unwrap();
         assert_eq!(desk.counts().await.findings, []);
 
         // No worker has checked the target for several minutes, for example because its pods cannot
         // start.
-        assert_eq!(desk.read(id).await.steps[0].held_up, None);
+        assert_eq!(desk.read(id).await.steps[0].target_failure, None);
         desk.root
             .batch_execute(
                 "UPDATE ledger.target SET since = now() - interval '6 minutes'; \
@@ -288,11 +288,11 @@ async fn a_target_that_moved_takes_its_steps_along_and_what_failed_is_hurried() 
             )
             .await
             .unwrap();
-        let held_up = desk.read(id).await.steps[0].held_up.clone().unwrap();
+        let held_up = desk.read(id).await.steps[0].target_failure.clone().unwrap();
         assert_eq!(held_up.reason, "no-worker");
-        assert_eq!(desk.counts().await.steps[0].held_up, Some(held_up));
-        desk.worker.report("a", HERE, None, &[]).await.unwrap();
-        assert_eq!(desk.read(id).await.steps[0].held_up, None);
+        assert_eq!(desk.counts().await.steps[0].target_failure, Some(held_up));
+        desk.worker.report_findings("a", HERE, None, &[]).await.unwrap();
+        assert_eq!(desk.read(id).await.steps[0].target_failure, None);
     })
     .await;
 }
@@ -317,24 +317,24 @@ async fn requests_whose_keys_are_lost_end_as_that_and_later_ones_go_on() {
         let today = accepted_at.to_zoned(TimeZone::UTC).date();
         let of = |day| LostKeys { day, accepted_at };
         let other = of(today.yesterday().ok());
-        assert_eq!(desk.worker.give_up(&other).await, Ok(0));
+        assert_eq!(desk.worker.close_unreadable_requests(&other).await, Ok(0));
         let sql = "UPDATE ledger.request SET epoch = epoch - 1 WHERE id = $1";
         assert_eq!(desk.root.execute(sql, &[&old[0]]).await.unwrap(), 1);
-        assert_eq!(desk.worker.give_up(&other).await, Ok(1));
-        assert_eq!(desk.state(old[1]).await, State::Open);
-        assert_eq!(desk.worker.give_up(&of(None)).await, Ok(1));
-        assert_eq!(desk.worker.give_up(&of(None)).await, Ok(0));
+        assert_eq!(desk.worker.close_unreadable_requests(&other).await, Ok(1));
+        assert_eq!(desk.state(old[1]).await, RequestState::Open);
+        assert_eq!(desk.worker.close_unreadable_requests(&of(None)).await, Ok(1));
+        assert_eq!(desk.worker.close_unreadable_requests(&of(None)).await, Ok(0));
         for id in old {
-            assert_eq!(desk.state(id).await, State::Unreadable);
+            assert_eq!(desk.state(id).await, RequestState::Unreadable);
             assert_eq!(
-                desk.gateway.act(id, "ben", &Act::Withdraw).await,
-                Ok(Changed::TooLate)
+                desk.gateway.apply_action(id, "ben", &RequestAction::Withdraw).await,
+                Ok(ActionOutcome::TooLate)
             );
         }
-        assert_eq!(desk.state(new).await, State::Open);
-        let late = finished(&held[0], How::Done(Outcome::Absent, said(Some(true))));
-        assert_eq!(desk.worker.finish(&[late]).await, Ok(vec![false]));
-        assert_eq!(ended(&desk.counts().await, State::Unreadable), 2);
+        assert_eq!(desk.state(new).await, RequestState::Open);
+        let late = finished(&held[0], AttemptResult::Done(FinalOutcome::Absent, said(Some(true))));
+        assert_eq!(desk.worker.finish_steps(&[late]).await, Ok(vec![false]));
+        assert_eq!(ended(&desk.counts().await, RequestState::Unreadable), 2);
     })
     .await;
 }
@@ -345,7 +345,7 @@ async fn two_workers_that_finish_the_last_two_steps_at_once_leave_none_open() {
         let desk = Desk::new().await;
         let targets = both();
         desk.worker
-            .adopt(
+            .publish_targets(
                 1,
                 &[targets.clone().into(), vec![target("c", &[HERE])]].concat(),
             )
@@ -355,7 +355,7 @@ async fn two_workers_that_finish_the_last_two_steps_at_once_leave_none_open() {
             let filings: Vec<_> = (0..40)
                 .map(|_| sealed(&desk.keyring, &reviewed(false), 30))
                 .collect();
-            desk.gateway.file(&filings, &targets).await.unwrap();
+            desk.gateway.submit(&filings, &targets).await.unwrap();
             let (a, b) = tokio::join!(desk.finish("a", Some(false)), desk.finish("b", Some(false)));
             assert_eq!((a, b), (40, 40));
             // Each request has received the missing step for target `c` exactly once.
@@ -363,7 +363,7 @@ async fn two_workers_that_finish_the_last_two_steps_at_once_leave_none_open() {
         }
         let counts = desk.counts().await;
         assert_eq!(
-            (counts.open(), ended(&counts, State::NobodyFound)),
+            (counts.open(), ended(&counts, RequestState::NobodyFound)),
             (0, 400)
         );
     })
@@ -393,14 +393,14 @@ async fn what_an_older_gateway_filed_and_an_older_worker_finished_ends_as_before
             assert_eq!(said, answer);
         }
         let id = one.trim_matches('\'').parse().unwrap();
-        assert_eq!(desk.state(id).await, State::Closed, "the older evidence does not claim that there was no match");
+        assert_eq!(desk.state(id).await, RequestState::Closed, "the older evidence does not claim that there was no match");
 
         // If a newer worker finds no match, the request goes to review, because the older gateway
         // cannot opt out of it.
         let file = file.replace("000001", "000002");
         desk.root.batch_execute(&file).await.unwrap();
         desk.finish("a", Some(false)).await;
-        assert_eq!(desk.counts().await.requests[0].state, State::InReview);
+        assert_eq!(desk.counts().await.requests[0].state, RequestState::InReview);
         drop(desk.bed);
     })
     .await;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use domicile::api::names::rights::Role;
-use domicile::ledger::model::{Evidence, Outcome, State};
-use domicile::ledger::{Act, Changed, Cursor, Filed, How, LedgerError, ListFilter, StepState};
+use domicile::ledger::model::{Evidence, FinalOutcome, RequestState};
+use domicile::ledger::{RequestAction, ActionOutcome, Cursor, SubmitResult, AttemptResult, LedgerError, ListFilter, StepState};
 use uuid::Uuid;
 
 use super::bed::*;
@@ -27,40 +27,40 @@ async fn a_request_lives_and_ends_and_leaves_nothing_of_the_person() {
         let it = filing("canary@example.org");
         let one = sealed(&keyring, &it, 30);
         assert_eq!(
-            gateway.file(std::slice::from_ref(&one), &targets).await,
-            Ok(vec![Filed::New])
+            gateway.submit(std::slice::from_ref(&one), &targets).await,
+            Ok(vec![SubmitResult::Created])
         );
 
-        let view = gateway.read(one.id).await.unwrap().unwrap();
-        assert_eq!((view.state, view.steps.len()), (State::Open, 2));
+        let view = gateway.get_request(one.id).await.unwrap().unwrap();
+        assert_eq!((view.state, view.steps.len()), (RequestState::Open, 2));
         assert_eq!(view.deadline(), one.answer_by);
         assert!(view.steps.iter().all(|s| s.state == StepState::Ready));
-        assert_eq!(gateway.read(Uuid::now_v7()).await, Ok(None));
+        assert_eq!(gateway.get_request(Uuid::now_v7()).await, Ok(None));
 
         // A step cannot be claimed from another region or for another target.
         assert_eq!(
-            worker.claim("cache", "there", "w", 9, super::LEASE).await,
+            worker.claim_erasures("cache", "there", "w", 9, super::LEASE).await,
             Ok(vec![])
         );
         assert_eq!(claim(&worker, "nothing", 9).await, []);
         let crm = worker
-            .claim("crm", "there", "w", 9, super::LEASE)
+            .claim_erasures("crm", "there", "w", 9, super::LEASE)
             .await
             .unwrap();
         let cache = claim(&worker, "cache", 9).await;
         let opened = keyring
-            .open(
+            .decrypt_identifiers(
                 crm[0].step.request,
                 crm[0].key_epoch,
                 &crm[0].wrapped_key,
-                &crm[0].sealed,
+                &crm[0].ciphertext,
             )
             .unwrap();
         assert_eq!(opened, it.identifiers);
         assert_eq!(claim(&worker, "crm", 9).await, []);
         assert_eq!(
             worker
-                .renew(&[(crm[0].step, crm[0].lease)], super::LEASE)
+                .renew_leases(&[(crm[0].step, crm[0].lease)], super::LEASE)
                 .await,
             Ok(vec![true])
         );
@@ -70,7 +70,7 @@ async fn a_request_lives_and_ends_and_leaves_nothing_of_the_person() {
         let said = [
             finished(
                 &crm[0],
-                How::Retry {
+                AttemptResult::Retry {
                     after: later,
                     reason: "unreachable",
                     detail: "nobody answers".to_owned(),
@@ -78,26 +78,26 @@ async fn a_request_lives_and_ends_and_leaves_nothing_of_the_person() {
             ),
             finished(
                 &cache[0],
-                How::Settle {
+                AttemptResult::Settle {
                     after: later,
                     erasure: Evidence::default(),
                 },
             ),
         ];
-        assert_eq!(worker.finish(&said).await, Ok(vec![true, true]));
+        assert_eq!(worker.finish_steps(&said).await, Ok(vec![true, true]));
         assert_eq!(
-            worker.finish(&said).await,
+            worker.finish_steps(&said).await,
             Ok(vec![false, false]),
             "repeated results are ignored"
         );
-        let view = gateway.read(one.id).await.unwrap().unwrap();
+        let view = gateway.get_request(one.id).await.unwrap().unwrap();
         let step = |target: &str| view.steps.iter().find(|s| s.target == target).unwrap();
         assert_eq!(step("crm").last_failure.as_deref(), Some("unreachable"));
         assert!(step("cache").settling);
         let counts = observer.counts().await.unwrap();
         assert_eq!((counts.open(), counts.epochs), (1, vec![one.key_epoch]));
         assert_eq!((counts.steps[0].settling, counts.steps[1].failing), (1, 1));
-        assert_eq!(counts.steps[1].raised, 0);
+        assert_eq!(counts.steps[1].at_risk, 0);
 
         let mut again = Vec::new();
         until("both steps are due again", async || {
@@ -110,20 +110,20 @@ async fn a_request_lives_and_ends_and_leaves_nothing_of_the_person() {
         assert_eq!(again.iter().map(|c| c.failures).sum::<u32>(), 1);
         assert_ne!(again[0].lease, again[1].lease);
         let until = now() + Duration::from_secs(86_400);
-        let bounded = finished(&again[0], How::Done(Outcome::Bounded { until }, evidence()));
-        assert_eq!(worker.finish(&[bounded]).await, Ok(vec![true]));
+        let bounded = finished(&again[0], AttemptResult::Done(FinalOutcome::Bounded { until }, evidence()));
+        assert_eq!(worker.finish_steps(&[bounded]).await, Ok(vec![true]));
         assert_eq!(
-            gateway.read(one.id).await.unwrap().unwrap().state,
-            State::Open
+            gateway.get_request(one.id).await.unwrap().unwrap().state,
+            RequestState::Open
         );
-        assert_eq!(worker.finish(&[absent(&again[1])]).await, Ok(vec![true]));
+        assert_eq!(worker.finish_steps(&[absent(&again[1])]).await, Ok(vec![true]));
 
-        let view = gateway.read(one.id).await.unwrap().unwrap();
-        assert_eq!(view.state, State::Closed);
+        let view = gateway.get_request(one.id).await.unwrap().unwrap();
+        assert_eq!(view.state, RequestState::Closed);
         assert!(view.closed_at.is_some());
         assert!(view.steps.iter().all(|s| s.evidence == Some(evidence())));
         let outcomes = view.steps.iter().filter_map(|s| s.outcome.clone());
-        assert_eq!(outcomes.filter(|o| *o == Outcome::Absent).count(), 1);
+        assert_eq!(outcomes.filter(|o| *o == FinalOutcome::Absent).count(), 1);
         assert_eq!(observer.counts().await.unwrap().epochs, []);
 
         // Only the keyed hashes in `ledger.erased` remain of the data subject.
@@ -152,7 +152,7 @@ async fn a_request_lives_and_ends_and_leaves_nothing_of_the_person() {
                 .unwrap();
             for row in rows {
                 let text: String = row.get(0);
-                for trace in [&one.sealed, &one.wrapped_key] {
+                for trace in [&one.ciphertext, &one.wrapped_key] {
                     let hex: String = trace.iter().map(|b| format!("{b:02x}")).collect();
                     assert!(!text.contains(&hex), "{table}");
                 }
@@ -187,24 +187,24 @@ async fn the_same_is_filed_once_whenever_it_is_said_again() {
         let two = with("c@example.org", "k2");
         let said = [one.clone(), same, other.clone(), two.clone(), two.clone()];
         let expected = vec![
-            Filed::New,
-            Filed::Same(one.id),
-            Filed::Conflict(one.id),
-            Filed::New,
-            Filed::Same(two.id),
+            SubmitResult::Created,
+            SubmitResult::Duplicate(one.id),
+            SubmitResult::Conflict(one.id),
+            SubmitResult::Created,
+            SubmitResult::Duplicate(two.id),
         ];
-        assert_eq!(gateway.file(&said, &targets).await, Ok(expected));
+        assert_eq!(gateway.submit(&said, &targets).await, Ok(expected));
         // Without an idempotency key, the ID identifies duplicates and conflicts.
         let plain = sealed(&keyring, &filing("d@example.org"), 30);
         assert_eq!(
-            gateway.file(std::slice::from_ref(&plain), &targets).await,
-            Ok(vec![Filed::New])
+            gateway.submit(std::slice::from_ref(&plain), &targets).await,
+            Ok(vec![SubmitResult::Created])
         );
         let mut forged = sealed(&keyring, &filing("e@example.org"), 30);
         forged.id = plain.id;
         assert_eq!(
-            gateway.file(&[plain.clone(), forged], &targets).await,
-            Ok(vec![Filed::Same(plain.id), Filed::Conflict(plain.id)])
+            gateway.submit(&[plain.clone(), forged], &targets).await,
+            Ok(vec![SubmitResult::Duplicate(plain.id), SubmitResult::Conflict(plain.id)])
         );
         // Each request has one step, however often it was submitted.
         assert_eq!(claim(&worker, "crm", 100).await.len(), 3);
@@ -213,14 +213,14 @@ async fn the_same_is_filed_once_whenever_it_is_said_again() {
         let again = with("a@example.org", "k1");
         let three = with("f@example.org", "k3");
         gateway
-            .file(std::slice::from_ref(&three), &targets)
+            .submit(std::slice::from_ref(&three), &targets)
             .await
             .unwrap();
         assert_eq!(
-            gateway.act(three.id, "ben", &Act::Withdraw).await,
-            Ok(Changed::Yes)
+            gateway.apply_action(three.id, "ben", &RequestAction::Withdraw).await,
+            Ok(ActionOutcome::Applied)
         );
-        let view = gateway.read(one.id).await.unwrap().unwrap();
+        let view = gateway.get_request(one.id).await.unwrap().unwrap();
         assert_eq!(view.steps[0].state, StepState::Leased);
         let root = bed
             .superuser(&domicile::api::names::rights::database("w"))
@@ -232,10 +232,10 @@ async fn the_same_is_filed_once_whenever_it_is_said_again() {
         .unwrap();
         let claimed = claim(&worker, "crm", 100).await;
         let all: Vec<_> = claimed.iter().map(absent).collect();
-        assert_eq!(worker.finish(&all).await.unwrap(), [true; 3]);
+        assert_eq!(worker.finish_steps(&all).await.unwrap(), [true; 3]);
         assert_eq!(
             gateway
-                .file(
+                .submit(
                     &[
                         again,
                         other,
@@ -247,17 +247,17 @@ async fn the_same_is_filed_once_whenever_it_is_said_again() {
                 )
                 .await,
             Ok(vec![
-                Filed::Same(one.id),
-                Filed::Conflict(one.id),
-                Filed::Same(three.id),
-                Filed::Same(plain.id),
-                Filed::Same(three.id),
+                SubmitResult::Duplicate(one.id),
+                SubmitResult::Conflict(one.id),
+                SubmitResult::Duplicate(three.id),
+                SubmitResult::Duplicate(plain.id),
+                SubmitResult::Duplicate(three.id),
             ])
         );
         assert_eq!(claim(&worker, "crm", 100).await, []);
         assert_eq!(
-            gateway.file(&[plain], &[]).await,
-            Err(LedgerError::Refused("DR001".to_owned()))
+            gateway.submit(&[plain], &[]).await,
+            Err(LedgerError::Rejected("DR001".to_owned()))
         );
     })
     .await;
@@ -286,7 +286,7 @@ async fn of_many_that_file_the_same_at_once_one_files_it() {
             let (gateway, targets) = (gateway.clone(), targets.clone());
             tasks.push(tokio::spawn(async move {
                 loop {
-                    match gateway.file(&filings, &targets[..]).await {
+                    match gateway.submit(&filings, &targets[..]).await {
                         Ok(filed) => break (filings, filed),
                         Err(LedgerError::Unavailable(_)) => {}
                         Err(e) => panic!("{e}"),
@@ -299,9 +299,9 @@ async fn of_many_that_file_the_same_at_once_one_files_it() {
             let (filings, filed) = task.await.unwrap();
             for (filing, filed) in filings.iter().zip(filed) {
                 match filed {
-                    Filed::New => new.push(filing.id),
-                    Filed::Same(id) => same.push(id),
-                    Filed::Conflict(_) => panic!("a conflict"),
+                    SubmitResult::Created => new.push(filing.id),
+                    SubmitResult::Duplicate(id) => same.push(id),
+                    SubmitResult::Conflict(_) => panic!("a conflict"),
                 }
             }
         }
@@ -324,13 +324,13 @@ async fn a_thousand_are_one_transaction_and_a_bad_one_spoils_all() {
             .map(|n| sealed(&keyring, &filing(&format!("{n}@example.org")), 30))
             .collect();
         filings[700].hashes.clear();
-        let refused = gateway.file(&filings, &targets).await;
-        assert_eq!(refused, Err(LedgerError::Refused("23514".to_owned())));
+        let refused = gateway.submit(&filings, &targets).await;
+        assert_eq!(refused, Err(LedgerError::Rejected("23514".to_owned())));
         let count = async |sql: &str| -> i64 { root.query_one(sql, &[]).await.unwrap().get(0) };
         assert_eq!(count("SELECT count(*) FROM ledger.request").await, 0);
         filings[700] = sealed(&keyring, &filing("700@example.org"), 30);
-        let filed = gateway.file(&filings, &targets).await.unwrap();
-        assert_eq!(filed, vec![Filed::New; 1_000]);
+        let filed = gateway.submit(&filings, &targets).await.unwrap();
+        assert_eq!(filed, vec![SubmitResult::Created; 1_000]);
         assert_eq!(
             count("SELECT count(DISTINCT xmin::text) FROM ledger.request").await,
             1
@@ -338,8 +338,8 @@ async fn a_thousand_are_one_transaction_and_a_bad_one_spoils_all() {
         assert_eq!(count("SELECT count(*) FROM ledger.step").await, 2_000);
         filings.push(sealed(&keyring, &filing("1@example.org"), 30));
         assert_eq!(
-            gateway.file(&filings, &targets).await,
-            Err(LedgerError::Refused("DR004".to_owned()))
+            gateway.submit(&filings, &targets).await,
+            Err(LedgerError::Rejected("DR004".to_owned()))
         );
     })
     .await;
@@ -361,26 +361,26 @@ async fn approval_withdrawal_and_extension() {
             it.needs_approval = approval;
             let it = sealed(&keyring, &it, days);
             assert_eq!(
-                gateway.file(std::slice::from_ref(&it), &targets).await,
-                Ok(vec![Filed::New])
+                gateway.submit(std::slice::from_ref(&it), &targets).await,
+                Ok(vec![SubmitResult::Created])
             );
             it
         };
         // Workers cannot claim a request before it is approved.
         let asked = file("a@example.org", 10, true).await;
         assert_eq!(claim(&worker, "crm", 9).await, []);
-        let view = gateway.read(asked.id).await.unwrap().unwrap();
+        let view = gateway.get_request(asked.id).await.unwrap().unwrap();
         assert_eq!(
             (view.state, view.steps[0].state),
-            (State::AwaitingApproval, StepState::Parked)
+            (RequestState::AwaitingApproval, StepState::Parked)
         );
         assert_eq!(
-            gateway.act(asked.id, "ben", &Act::Approve).await,
-            Ok(Changed::Yes)
+            gateway.apply_action(asked.id, "ben", &RequestAction::Approve).await,
+            Ok(ActionOutcome::Applied)
         );
         assert_eq!(
-            gateway.act(asked.id, "ben", &Act::Approve).await,
-            Ok(Changed::Already)
+            gateway.apply_action(asked.id, "ben", &RequestAction::Approve).await,
+            Ok(ActionOutcome::AlreadyApplied)
         );
 
         // An extended request is ordered by its new deadline.
@@ -388,72 +388,72 @@ async fn approval_withdrawal_and_extension() {
         let to = sooner.answer_by + Duration::from_secs(86_400);
         assert_eq!(
             gateway
-                .act(
+                .apply_action(
                     asked.id,
                     "ben",
-                    &Act::Extend {
+                    &RequestAction::Extend {
                         to,
                         reason: "complexity".to_owned()
                     }
                 )
                 .await,
-            Ok(Changed::Yes)
+            Ok(ActionOutcome::Applied)
         );
         let same = to;
         assert_eq!(
             gateway
-                .act(
+                .apply_action(
                     asked.id,
                     "ben",
-                    &Act::Extend {
+                    &RequestAction::Extend {
                         to: same,
                         reason: "complexity".to_owned()
                     }
                 )
                 .await,
-            Ok(Changed::Already)
+            Ok(ActionOutcome::AlreadyApplied)
         );
         assert_eq!(
             gateway
-                .act(
+                .apply_action(
                     asked.id,
                     "ben",
-                    &Act::Extend {
+                    &RequestAction::Extend {
                         to: to + Duration::from_secs(1),
                         reason: "complexity".to_owned()
                     }
                 )
                 .await,
-            Ok(Changed::TooLate)
+            Ok(ActionOutcome::TooLate)
         );
         assert_eq!(
             gateway
-                .act(
+                .apply_action(
                     sooner.id,
                     "ben",
-                    &Act::Extend {
+                    &RequestAction::Extend {
                         to: sooner.received_at,
                         reason: "complexity".to_owned()
                     }
                 )
                 .await,
-            Err(LedgerError::Refused("DR002".to_owned()))
+            Err(LedgerError::Rejected("DR002".to_owned()))
         );
         assert_eq!(
             gateway
-                .act(
+                .apply_action(
                     sooner.id,
                     "ben",
-                    &Act::Extend {
+                    &RequestAction::Extend {
                         to,
                         reason: "Mrs. Miller asked".to_owned()
                     }
                 )
                 .await,
-            Err(LedgerError::Refused("23514".to_owned()))
+            Err(LedgerError::Rejected("23514".to_owned()))
         );
         let listed = gateway
-            .list(&ListFilter::default(), None, 10)
+            .list_requests(&ListFilter::default(), None, 10)
             .await
             .unwrap();
         let ids: Vec<Uuid> = listed.iter().map(|l| l.id).collect();
@@ -463,82 +463,82 @@ async fn approval_withdrawal_and_extension() {
 
         // A request cannot be withdrawn while a step is leased, or after a step has erased data.
         assert_eq!(
-            gateway.act(sooner.id, "ben", &Act::Withdraw).await,
-            Ok(Changed::TooLate)
+            gateway.apply_action(sooner.id, "ben", &RequestAction::Withdraw).await,
+            Ok(ActionOutcome::TooLate)
         );
         let cache = claim(&worker, "cache", 1).await;
-        let settle = How::Settle {
+        let settle = AttemptResult::Settle {
             after: Duration::from_secs(60),
             erasure: Evidence::default(),
         };
-        worker.finish(&[finished(&cache[0], settle)]).await.unwrap();
+        worker.finish_steps(&[finished(&cache[0], settle)]).await.unwrap();
         assert_eq!(
-            gateway.act(sooner.id, "ben", &Act::Withdraw).await,
-            Ok(Changed::TooLate)
+            gateway.apply_action(sooner.id, "ben", &RequestAction::Withdraw).await,
+            Ok(ActionOutcome::TooLate)
         );
         // A request whose steps have only failed can be withdrawn.
         let crm = claim(&worker, "crm", 1).await;
         assert_eq!(crm[0].step.request, asked.id);
         assert_eq!(
-            gateway.act(asked.id, "ben", &Act::Withdraw).await,
-            Ok(Changed::TooLate)
+            gateway.apply_action(asked.id, "ben", &RequestAction::Withdraw).await,
+            Ok(ActionOutcome::TooLate)
         );
-        let retry = How::Retry {
+        let retry = AttemptResult::Retry {
             after: Duration::ZERO,
             reason: "unreachable",
             detail: String::new(),
         };
-        worker.finish(&[finished(&crm[0], retry)]).await.unwrap();
+        worker.finish_steps(&[finished(&crm[0], retry)]).await.unwrap();
         assert_eq!(
-            gateway.act(asked.id, "ben", &Act::Withdraw).await,
-            Ok(Changed::Yes)
+            gateway.apply_action(asked.id, "ben", &RequestAction::Withdraw).await,
+            Ok(ActionOutcome::Applied)
         );
         assert_eq!(
-            gateway.act(asked.id, "ben", &Act::Withdraw).await,
-            Ok(Changed::Already)
+            gateway.apply_action(asked.id, "ben", &RequestAction::Withdraw).await,
+            Ok(ActionOutcome::AlreadyApplied)
         );
         assert_eq!(
-            gateway.act(asked.id, "ben", &Act::Approve).await,
-            Ok(Changed::TooLate)
+            gateway.apply_action(asked.id, "ben", &RequestAction::Approve).await,
+            Ok(ActionOutcome::TooLate)
         );
         assert_eq!(
             gateway
-                .act(
+                .apply_action(
                     asked.id,
                     "ben",
-                    &Act::Extend {
+                    &RequestAction::Extend {
                         to,
                         reason: "x".to_owned()
                     }
                 )
                 .await,
-            Ok(Changed::TooLate)
+            Ok(ActionOutcome::TooLate)
         );
         let unknown = Uuid::now_v7();
         assert_eq!(
-            gateway.act(unknown, "ben", &Act::Withdraw).await,
-            Ok(Changed::Unknown)
+            gateway.apply_action(unknown, "ben", &RequestAction::Withdraw).await,
+            Ok(ActionOutcome::NotFound)
         );
         assert_eq!(
-            gateway.act(unknown, "ben", &Act::Approve).await,
-            Ok(Changed::Unknown)
+            gateway.apply_action(unknown, "ben", &RequestAction::Approve).await,
+            Ok(ActionOutcome::NotFound)
         );
         assert_eq!(
             gateway
-                .act(
+                .apply_action(
                     unknown,
                     "ben",
-                    &Act::Extend {
+                    &RequestAction::Extend {
                         to,
                         reason: "x".to_owned()
                     }
                 )
                 .await,
-            Ok(Changed::Unknown)
+            Ok(ActionOutcome::NotFound)
         );
         assert_eq!(claim(&worker, "crm", 9).await, []);
-        let view = gateway.read(asked.id).await.unwrap().unwrap();
-        assert_eq!(view.state, State::Withdrawn);
+        let view = gateway.get_request(asked.id).await.unwrap().unwrap();
+        assert_eq!(view.state, RequestState::Withdrawn);
         assert!(view.steps.iter().any(|s| s.failures == 1));
         let root = bed
             .superuser(&domicile::api::names::rights::database("w"))
@@ -574,11 +574,11 @@ async fn lists_are_walked_page_by_page_without_a_gap() {
                 sealed(&keyring, &it, 10 + i64::from(n % 3))
             })
             .collect();
-        gateway.file(&filings, &targets).await.unwrap();
+        gateway.submit(&filings, &targets).await.unwrap();
         let walk = async |filter: ListFilter, page: u32| {
             let (mut all, mut after): (Vec<_>, Option<Cursor>) = (Vec::new(), None);
             loop {
-                let some = gateway.list(&filter, after, page).await.unwrap();
+                let some = gateway.list_requests(&filter, after, page).await.unwrap();
                 assert!(some.len() <= page as usize);
                 let Some(last) = some.last() else { break };
                 after = Some(last.cursor());
@@ -592,18 +592,18 @@ async fn lists_are_walked_page_by_page_without_a_gap() {
         let got: Vec<_> = all.iter().map(|l| (l.deadline, l.id)).collect();
         assert_eq!(got, expected);
         let of = |state, due_before| ListFilter { state, due_before };
-        assert_eq!(walk(of(Some(State::Open), None), 4).await.len(), 25);
+        assert_eq!(walk(of(Some(RequestState::Open), None), 4).await.len(), 25);
         let before = received + Duration::from_secs(86_400 * 11 - 60);
         assert_eq!(walk(of(None, Some(before)), 4).await.len(), 17);
 
         for claimed in claim(&worker, "crm", 100).await {
-            worker.finish(&[absent(&claimed)]).await.unwrap();
+            worker.finish_steps(&[absent(&claimed)]).await.unwrap();
         }
-        let closed = walk(of(Some(State::Closed), None), 4).await;
+        let closed = walk(of(Some(RequestState::Closed), None), 4).await;
         assert_eq!(closed.len(), 25);
         assert!(closed.windows(2).all(|w| w[0].closed_at <= w[1].closed_at));
         assert!(closed.iter().all(|l| l.steps_done == 1));
-        assert_eq!(walk(of(Some(State::Withdrawn), None), 4).await.len(), 0);
+        assert_eq!(walk(of(Some(RequestState::Withdrawn), None), 4).await.len(), 0);
     })
     .await;
 }

@@ -1,8 +1,8 @@
 //! Tests the SQL functions that the previous release calls after a rollback. Its clients reject any
 //! enum value that they do not know.
 
-use domicile::ledger::model::State;
-use domicile::ledger::{Act, Changed};
+use domicile::ledger::model::RequestState;
+use domicile::ledger::{RequestAction, ActionOutcome};
 use serde_json::{Value, json};
 
 use super::HERE;
@@ -19,11 +19,11 @@ async fn they_hear_of_new_states_by_words_that_they_know() {
         let nobody = desk.file(&reviewed(false), &both[..1]).await;
         desk.finish("a", Some(false)).await;
         let open = desk.file(&reviewed(true), &both).await;
-        desk.worker.adopt(1, &both[..1]).await.unwrap();
-        let retired = desk.gateway.retire("b", "switched-off", "desk").await;
+        desk.worker.publish_targets(1, &both[..1]).await.unwrap();
+        let retired = desk.gateway.retire_target("b", "switched-off", "desk").await;
         assert_eq!(retired, Ok(Some(1)));
-        assert_eq!(desk.state(review).await, State::InReview);
-        assert_eq!(desk.state(nobody).await, State::NobodyFound);
+        assert_eq!(desk.state(review).await, RequestState::InReview);
+        assert_eq!(desk.state(nobody).await, RequestState::NobodyFound);
 
         let ask = async |sql: String| -> Value {
             let row = desk.root.query_one(&sql, &[]).await.unwrap();
@@ -54,8 +54,8 @@ async fn they_hear_of_new_states_by_words_that_they_know() {
         assert!(requests[0]["nearest_deadline"].is_string());
         assert_eq!(counts["steps"][0]["target"], "a");
         assert_eq!(
-            desk.gateway.act(review, "ben", &Act::Withdraw).await,
-            Ok(Changed::Yes)
+            desk.gateway.apply_action(review, "ben", &RequestAction::Withdraw).await,
+            Ok(ActionOutcome::Applied)
         );
     })
     .await;

@@ -27,8 +27,8 @@ mod upgrades;
 
 use std::time::Duration;
 
-use domicile::ledger::model::{Evidence, Outcome};
-use domicile::ledger::{Claimed, Finished, How, Ledger};
+use domicile::ledger::model::{Evidence, FinalOutcome};
+use domicile::ledger::{ClaimedStep, FinishedStep, AttemptResult, Ledger};
 
 const LEASE: Duration = Duration::from_secs(30);
 /// The region of the test targets and workers.
@@ -43,23 +43,23 @@ fn evidence() -> Evidence {
     evidence
 }
 
-fn finished(claimed: &Claimed, how: How) -> Finished {
-    Finished {
+fn finished(claimed: &ClaimedStep, how: AttemptResult) -> FinishedStep {
+    FinishedStep {
         step: claimed.step,
         lease: claimed.lease,
-        how,
-        erased: None,
-        rules: Some(bed::target("any", &[HERE]).rules().into()),
+        result: how,
+        unverified_evidence: None,
+        rules_digest: Some(bed::target("any", &[HERE]).rules_digest().into()),
     }
 }
 
-pub fn absent(claimed: &Claimed) -> Finished {
-    finished(claimed, How::Done(Outcome::Absent, evidence()))
+pub fn absent(claimed: &ClaimedStep) -> FinishedStep {
+    finished(claimed, AttemptResult::Done(FinalOutcome::Absent, evidence()))
 }
 
-async fn claim(worker: &Ledger, target: &str, most: u32) -> Vec<Claimed> {
+async fn claim(worker: &Ledger, target: &str, most: u32) -> Vec<ClaimedStep> {
     worker
-        .claim(target, HERE, "worker-1", most, LEASE)
+        .claim_erasures(target, HERE, "worker-1", most, LEASE)
         .await
         .unwrap()
 }

@@ -34,7 +34,7 @@ async fn hosts_that_say_nothing_cost_nothing() {
         let name = role("w", Role::Gateway);
         let ledger = Ledger::new(&database, &name, &bed.path(&name), 4, "test").unwrap();
         let began = Instant::now();
-        assert_eq!(ledger.read(Uuid::nil()).await, Ok(None));
+        assert_eq!(ledger.get_request(Uuid::nil()).await, Ok(None));
         assert!(
             began.elapsed() < Duration::from_millis(1_500),
             "{:?}",
@@ -58,18 +58,18 @@ async fn a_standby_is_no_primary_and_nobody_is_waited_for_without_a_limit() {
         // The client's startup options override the server's read-only default, so the test has to
         // restart the server as a standby.
         let ledger = bed.ledger("w", Role::Gateway);
-        assert!(ledger.read(Uuid::nil()).await.is_ok());
+        assert!(ledger.get_request(Uuid::nil()).await.is_ok());
         drop(root);
         bed.kill();
         std::fs::write(bed.path("data").join("standby.signal"), "").unwrap();
         bed.run().await;
         let began = Instant::now();
-        let refused = ledger.read(Uuid::nil()).await;
+        let refused = ledger.get_request(Uuid::nil()).await;
         assert!(
             matches!(refused, Err(LedgerError::Unavailable(_))),
             "{refused:?}"
         );
-        let refused = ledger.read(Uuid::nil()).await;
+        let refused = ledger.get_request(Uuid::nil()).await;
         assert_eq!(
             refused,
             Err(LedgerError::Unavailable("no primary was found"))
@@ -78,7 +78,7 @@ async fn a_standby_is_no_primary_and_nobody_is_waited_for_without_a_limit() {
         // A call made during a failover completes after the promotion.
         let waiting = {
             let ledger = ledger.clone();
-            tokio::spawn(async move { ledger.read(Uuid::nil()).await })
+            tokio::spawn(async move { ledger.get_request(Uuid::nil()).await })
         };
         let root = bed.superuser("postgres").await;
         root.batch_execute("SELECT pg_promote()").await.unwrap();
@@ -94,7 +94,7 @@ async fn after_a_restart_at_most_the_calls_under_way_notice() {
         bed.workflow("w").await;
         let ledger = bed.ledger("w", Role::Gateway);
         let all = async || {
-            let reads = (0..8).map(|_| ledger.read(Uuid::nil()));
+            let reads = (0..8).map(|_| ledger.get_request(Uuid::nil()));
             futures::future::join_all(reads).await
         };
         assert!(all().await.iter().all(Result::is_ok));
@@ -115,13 +115,13 @@ async fn a_renewed_certificate_is_used_without_a_restart() {
         let foreign = Authority::new();
         foreign.issue(&bed.path(&name), &name);
         let ledger = bed.ledger("w", Role::Gateway);
-        let refused = ledger.read(Uuid::nil()).await.unwrap_err();
+        let refused = ledger.get_request(Uuid::nil()).await.unwrap_err();
         assert!(matches!(refused, LedgerError::Unavailable(_)), "{refused}");
         std::fs::remove_file(bed.path(&name).join("tls.key")).unwrap();
-        let refused = ledger.read(Uuid::nil()).await.unwrap_err();
+        let refused = ledger.get_request(Uuid::nil()).await.unwrap_err();
         assert!(refused.to_string().contains("certificate"), "{refused}");
         bed.authority.issue(&bed.path(&name), &name);
-        assert_eq!(ledger.read(Uuid::nil()).await, Ok(None));
+        assert_eq!(ledger.get_request(Uuid::nil()).await, Ok(None));
         // Connecting through a host name other than the server's fails, and so does an empty host
         // list.
         let mut database = bed.database("w");
@@ -129,7 +129,7 @@ async fn a_renewed_certificate_is_used_without_a_restart() {
         assert!(
             Ledger::new(&database, &name, &bed.path(&name), 1, "test")
                 .unwrap()
-                .read(Uuid::nil())
+                .get_request(Uuid::nil())
                 .await
                 .is_err()
         );
@@ -144,16 +144,16 @@ async fn who_listens_hears_also_after_the_server_was_away() {
     bounded(async {
         let bed = Bed::start(&[]).await;
         bed.workflow("w").await;
-        let listener = bed.ledger("w", Role::Worker).listener();
-        let waker = bed.ledger("w", Role::Gateway).waker();
+        let listener = bed.ledger("w", Role::Worker).work_listener();
+        let waker = bed.ledger("w", Role::Gateway).work_notifier();
         let heard = async || {
-            tokio::time::timeout(Duration::from_secs(20), listener.heard())
+            tokio::time::timeout(Duration::from_secs(20), listener.notified())
                 .await
                 .is_ok()
         };
         assert!(heard().await, "the listener signals when it connects");
         for _ in 0..100 {
-            waker.wake();
+            waker.notify();
         }
         assert!(heard().await);
         let notifications = async || -> i64 {
@@ -171,7 +171,7 @@ async fn who_listens_hears_also_after_the_server_was_away() {
         assert!(heard().await, "the listener signals when the connection is lost");
         bed.run().await;
         assert!(heard().await, "the listener signals when it reconnects");
-        waker.wake();
+        waker.notify();
         assert!(heard().await);
     })
     .await;

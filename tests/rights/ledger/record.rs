@@ -9,9 +9,9 @@ use axum::http::{Method, Request, StatusCode};
 use axum::response::IntoResponse as _;
 use domicile::api::names::rights::{Role, database};
 use domicile::api::{Region, RightsWorkflow};
-use domicile::ledger::Act;
-use domicile::ledger::model::Filing;
-use domicile::ledger::record::note_restore;
+use domicile::ledger::RequestAction;
+use domicile::ledger::model::Submission;
+use domicile::ledger::record::log_restore;
 use domicile::operator::common::context::{Context, Metrics};
 use domicile::operator::common::settings::Settings;
 use domicile::operator::workflow::record::sign_head;
@@ -172,8 +172,8 @@ async fn refused(root: &Session) -> String {
     checked.expect_err("the audit log was tampered with").to_string()
 }
 
-fn unproven() -> Filing {
-    Filing {
+fn unproven() -> Submission {
+    Submission {
         needs_approval: true,
         ..filing("zanzibar.canary@mail.example")
     }
@@ -186,11 +186,11 @@ async fn act(desk: &Desk, requests: usize) -> Vec<Uuid> {
     for n in 0..requests {
         let id = desk.file(&unproven(), &both()).await;
         let act = if n % 2 == 0 {
-            Act::Approve
+            RequestAction::Approve
         } else {
-            Act::Withdraw
+            RequestAction::Withdraw
         };
-        desk.gateway.act(id, "user/ben", &act).await.unwrap();
+        desk.gateway.apply_action(id, "user/ben", &act).await.unwrap();
         ids.push(id);
     }
     ids
@@ -327,7 +327,7 @@ async fn texts_go_after_a_while_and_the_chain_stays() {
         operator.sign(&desk.bed).await;
         act(&desk, 2).await;
         operator.sign(&desk.bed).await;
-        assert_eq!(desk.worker.forget_old(24).await, Ok(2));
+        assert_eq!(desk.worker.purge_closed_requests(24).await, Ok(2));
         // Two of the four old requests are still open.
         let all = entries(&desk.root).await;
         let told: Vec<bool> = all.iter().map(|e| e.text.is_some()).collect();
@@ -336,7 +336,7 @@ async fn texts_go_after_a_while_and_the_chain_stays() {
         // Recent entries are kept even if their request is purged.
         let age = "UPDATE ledger.closed SET closed_at = closed_at - interval '3 years'";
         desk.root.batch_execute(age).await.unwrap();
-        assert_eq!(desk.worker.forget_old(24).await, Ok(1));
+        assert_eq!(desk.worker.purge_closed_requests(24).await, Ok(1));
         assert_eq!(holds(&desk.root).await.gone, 2);
     })
     .await;
@@ -363,7 +363,7 @@ async fn restore(from: &Bed, to: &Bed) {
         .args(["--create", "--exit-on-error", "--dbname=postgres"])
         .arg(&file));
     let restored = to.superuser(&name).await;
-    note_restore(&restored).await.unwrap();
+    log_restore(&restored).await.unwrap();
 }
 
 /// Restores the ledger back and forth between two servers with independent XID counters, and checks

@@ -4,13 +4,13 @@
 use domicile::api::names::rights::Role;
 use domicile::api::rights_workflow::Regime;
 use domicile::ledger::acts::{Letter, Refusal, RefusalReason};
-use domicile::ledger::desk::Work;
-use domicile::ledger::figures::{Answered, Year, this_year};
-use domicile::ledger::looks::{Looked, SealedPerson};
-use domicile::ledger::model::{Channel, Filing, Identifiers, Kind, State};
+use domicile::ledger::desk::TaskKind;
+use domicile::ledger::figures::{Disposition, ReportingYear, current_year};
+use domicile::ledger::looks::{SubjectAccess, EncryptedSubject};
+use domicile::ledger::model::{Channel, Submission, Identifiers, Kind, RequestState};
 use domicile::ledger::sealing::Keyring;
 use domicile::ledger::workflow_file::LostKeys;
-use domicile::ledger::{Act, Changed, How};
+use domicile::ledger::{RequestAction, ActionOutcome, AttemptResult};
 use jiff::Timestamp;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
@@ -24,7 +24,7 @@ use crate::bounded;
 use crate::servers::folder;
 
 const ADDRESS: &str = "ada@mail.example";
-const REFUSE: Act = Act::Refuse(Refusal {
+const REFUSE: RequestAction = RequestAction::Refuse(Refusal {
     reason: RefusalReason::Other,
     section: None,
 });
@@ -40,17 +40,17 @@ impl Desk {
         desk
     }
 
-    async fn apply(&self, id: Uuid, act: &Act) {
-        assert_eq!(self.gateway.act(id, "ben", act).await, Ok(Changed::Yes));
+    async fn apply(&self, id: Uuid, act: &RequestAction) {
+        assert_eq!(self.gateway.apply_action(id, "ben", act).await, Ok(ActionOutcome::Applied));
     }
 
-    async fn submit_and_apply(&self, filing: &Filing, act: &Act) -> Uuid {
+    async fn submit_and_apply(&self, filing: &Submission, act: &RequestAction) -> Uuid {
         let id = self.file(filing, &both()).await;
         self.apply(id, act).await;
         id
     }
 
-    async fn submit_and_erase(&self, filing: &Filing, found: bool) -> Uuid {
+    async fn submit_and_erase(&self, filing: &Submission, found: bool) -> Uuid {
         let id = self.file(filing, &both()).await;
         for target in ["a", "b"] {
             self.finish(target, Some(found)).await;
@@ -59,19 +59,19 @@ impl Desk {
     }
 
     /// Returns the requests that have a pending task of this kind, in the order of submission.
-    async fn pending(&self, work: Work) -> Vec<Uuid> {
+    async fn pending(&self, work: TaskKind) -> Vec<Uuid> {
         let instances = self.bed.instances("w", &[&self.bed.address]);
-        let list = instances.to_do(&[work], None, 100).await.unwrap().what;
+        let list = instances.list_tasks(&[work], None, 100).await.unwrap().value;
         let mut ids: Vec<Uuid> = list.entries.iter().map(|entry| entry.id).collect();
         assert_eq!(list.counts[&work], u32::try_from(ids.len()).unwrap());
         ids.sort();
         ids
     }
 
-    async fn stored_contact(&self, id: Uuid) -> Option<SealedPerson> {
+    async fn stored_contact(&self, id: Uuid) -> Option<EncryptedSubject> {
         let console = self.bed.ledger("w", Role::Desk);
-        match console.look(id, "ada").await.unwrap() {
-            Looked::At(stored) => Some(stored),
+        match console.access_subject(id, "ada").await.unwrap() {
+            SubjectAccess::Granted(stored) => Some(stored),
             _ => None,
         }
     }
@@ -94,7 +94,7 @@ async fn a_contact_is_kept_only_while_a_response_is_owed() {
         // A worker with an outdated configuration has no effect.
         desk.worker.track_responses(0, false).await.unwrap();
 
-        let done = Act::Close {
+        let done = RequestAction::Close {
             outcome: Some("done".to_owned()),
         };
         let owed = [
@@ -102,7 +102,7 @@ async fn a_contact_is_kept_only_while_a_response_is_owed() {
             desk.submit_and_erase(&reviewed(false), false).await,
             desk.submit_and_apply(&filing(ADDRESS), &REFUSE).await,
             desk.submit_and_apply(
-                &Filing {
+                &Submission {
                     kind: Kind::OptOut,
                     ..filing(ADDRESS)
                 },
@@ -110,10 +110,10 @@ async fn a_contact_is_kept_only_while_a_response_is_owed() {
             )
             .await,
         ];
-        desk.submit_and_apply(&filing(ADDRESS), &Act::Withdraw)
+        desk.submit_and_apply(&filing(ADDRESS), &RequestAction::Withdraw)
             .await;
         desk.submit_and_erase(
-            &Filing {
+            &Submission {
                 channel: Channel::Registry,
                 ..filing(ADDRESS)
             },
@@ -121,39 +121,39 @@ async fn a_contact_is_kept_only_while_a_response_is_owed() {
         )
         .await;
         let replaced = desk.file(&filing(ADDRESS), &both()).await;
-        let retry = How::Retry {
+        let retry = AttemptResult::Retry {
             after: std::time::Duration::ZERO,
             reason: "identifier",
             detail: String::new(),
         };
         desk.end_first("a", retry).await;
         desk.finish("b", Some(true)).await;
-        desk.apply(replaced, &Act::Supersede).await;
-        assert!(desk.state(replaced).await.has_ended());
-        assert_eq!(desk.pending(Work::Respond).await, owed);
+        desk.apply(replaced, &RequestAction::Supersede).await;
+        assert!(desk.state(replaced).await.is_terminal());
+        assert_eq!(desk.pending(TaskKind::Respond).await, owed);
 
         desk.apply(
             owed[0],
-            &Act::Letter {
+            &RequestAction::Letter {
                 letter: Letter::Receipt,
             },
         )
         .await;
         desk.apply(
             owed[1],
-            &Act::Letter {
+            &RequestAction::Letter {
                 letter: Letter::Answer,
             },
         )
         .await;
         desk.apply(
             owed[2],
-            &Act::Letter {
+            &RequestAction::Letter {
                 letter: Letter::Refusal,
             },
         )
         .await;
-        assert_eq!(desk.pending(Work::Respond).await, [owed[0], owed[3]]);
+        assert_eq!(desk.pending(TaskKind::Respond).await, [owed[0], owed[3]]);
         assert_eq!(desk.contact_rows().await, 2);
 
         desk.worker.track_responses(2, false).await.unwrap();
@@ -168,14 +168,14 @@ async fn a_bulk_close_keeps_contacts_before_any_worker_has_reported_the_desk() {
     bounded(async {
         let desk = Desk::with(&both()).await;
         let id = desk.submit_and_erase(&reviewed(true), false).await;
-        assert_eq!(desk.state(id).await, State::InReview);
+        assert_eq!(desk.state(id).await, RequestState::InReview);
         let console = desk.bed.ledger("w", Role::Desk);
-        let close = Act::Close { outcome: None };
+        let close = RequestAction::Close { outcome: None };
         console
-            .act_on_several(&[id], "ada", &close, State::InReview)
+            .apply_bulk_action(&[id], "ada", &close, RequestState::InReview)
             .await
             .unwrap();
-        assert_eq!(desk.pending(Work::Respond).await, [id]);
+        assert_eq!(desk.pending(TaskKind::Respond).await, [id]);
     })
     .await;
 }
@@ -191,9 +191,9 @@ async fn a_contact_gets_its_own_key_and_releases_the_old_days_key() {
         for name in ["hash".to_owned(), format!("epoch-{submission_day}")] {
             std::fs::copy(desk.keys.path().join(&name), single_day.path().join(&name)).unwrap();
         }
-        let request = sealed(&Keyring::read(single_day.path()).unwrap(), &filing(ADDRESS), 30);
+        let request = sealed(&Keyring::load(single_day.path()).unwrap(), &filing(ADDRESS), 30);
         let id = request.id;
-        desk.gateway.file(std::slice::from_ref(&request), &both()).await.unwrap();
+        desk.gateway.submit(std::slice::from_ref(&request), &both()).await.unwrap();
         desk.apply(id, &REFUSE).await;
         assert_eq!(desk.counts().await.epochs, [submission_day]);
 
@@ -202,9 +202,9 @@ async fn a_contact_gets_its_own_key_and_releases_the_old_days_key() {
         let stored = desk.stored_contact(id).await.unwrap();
         assert_eq!(stored.key_epoch, today());
         assert_eq!(desk.counts().await.epochs, [today()]);
-        let contact = desk.keyring.open(id, stored.key_epoch, &stored.wrapped_key, &stored.sealed);
+        let contact = desk.keyring.decrypt_identifiers(id, stored.key_epoch, &stored.wrapped_key, &stored.ciphertext);
         assert_eq!(contact, Ok(Identifiers::from_iter([("email", ADDRESS)])));
-        let old = desk.keyring.open(id, stored.key_epoch, &stored.wrapped_key, &request.sealed);
+        let old = desk.keyring.decrypt_identifiers(id, stored.key_epoch, &stored.wrapped_key, &request.ciphertext);
         assert!(old.is_err(), "the contact's key must not decrypt the request in a backup");
         let next = "SELECT rotate_at - ((epoch + 1)::timestamp AT TIME ZONE 'UTC') BETWEEN '0' AND '10 minutes' FROM ledger.contact";
         assert!(desk.root.query_one(next, &[]).await.unwrap().get::<_, bool>(0));
@@ -227,7 +227,7 @@ async fn a_contact_expires_after_30_days_even_without_a_worker() {
         assert!(desk.stored_contact(id).await.is_some());
         age("1 hour").await;
         assert_eq!(desk.stored_contact(id).await, None);
-        assert!(desk.pending(Work::Respond).await.is_empty());
+        assert!(desk.pending(TaskKind::Respond).await.is_empty());
         assert!(desk.counts().await.epochs.is_empty());
         assert_eq!(desk.worker.rotate_contacts(&desk.keyring).await, Ok(0));
         assert_eq!(desk.contact_rows().await, 0);
@@ -253,10 +253,10 @@ async fn an_unreadable_contact_blocks_no_other_and_its_response_stays_pending() 
             day: Some(day),
             accepted_at: Timestamp::now(),
         };
-        desk.worker.give_up(&keys).await.unwrap();
+        desk.worker.close_unreadable_requests(&keys).await.unwrap();
         assert_eq!(desk.counts().await.epochs, [today()]);
         assert_eq!(desk.stored_contact(lost).await, None);
-        assert_eq!(desk.pending(Work::Respond).await, [lost, intact]);
+        assert_eq!(desk.pending(TaskKind::Respond).await, [lost, intact]);
     })
     .await;
 }
@@ -283,14 +283,14 @@ async fn an_upgrade_from_version_22_tracks_open_requests_and_not_closed_ones() {
 
         desk.bed.upgrade(&mut desk.root, "w", 22).await;
         desk.worker.track_responses(1, true).await.unwrap();
-        assert_eq!(desk.pending(Work::Acknowledge).await, [unacknowledged]);
+        assert_eq!(desk.pending(TaskKind::Acknowledge).await, [unacknowledged]);
         desk.apply(acknowledged, &REFUSE).await;
-        assert_eq!(desk.pending(Work::Respond).await, [acknowledged]);
+        assert_eq!(desk.pending(TaskKind::Respond).await, [acknowledged]);
         let laws = [Regime::UsCaCcpa];
-        let year = Year::new(this_year(&laws, Timestamp::now()), &laws).unwrap();
-        let register = desk.bed.ledger("w", Role::Desk).register(&year, None, 10).await.unwrap();
-        let answers: Vec<_> = register.entries.iter().map(|entry| entry.answer).collect();
-        assert_eq!(answers, [Answered::Whole, Answered::Open, Answered::Open]);
+        let year = ReportingYear::new(current_year(&laws, Timestamp::now()), &laws).unwrap();
+        let register = desk.bed.ledger("w", Role::Desk).register_page(&year, None, 10).await.unwrap();
+        let answers: Vec<_> = register.entries.iter().map(|entry| entry.disposition).collect();
+        assert_eq!(answers, [Disposition::Complied, Disposition::Open, Disposition::Open]);
 
         // A desk of schema version 22 fails to parse the count of a task kind that it does not
         // know.

@@ -2,8 +2,8 @@
 //! measured in rows read, not in time.
 
 use domicile::api::names::rights::Role;
-use domicile::ledger::demand::Asker;
-use domicile::ledger::desk::Work;
+use domicile::ledger::demand::DemandClient;
+use domicile::ledger::desk::TaskKind;
 use tokio_postgres::Client;
 
 use super::bed::*;
@@ -265,7 +265,7 @@ async fn a_million_requests() {
         let it = sealed(&keyring, &filing(&format!("{n}@example.org")), 45);
         let began = std::time::Instant::now();
         gateway
-            .file(std::slice::from_ref(&it), &targets)
+            .submit(std::slice::from_ref(&it), &targets)
             .await
             .unwrap();
         note("submit 1", began);
@@ -274,14 +274,14 @@ async fn a_million_requests() {
         note("claim 100", began);
         let results: Vec<_> = claimed.iter().map(super::absent).collect();
         let began = std::time::Instant::now();
-        assert!(worker.finish(&results).await.unwrap().iter().all(|b| *b));
+        assert!(worker.finish_steps(&results).await.unwrap().iter().all(|b| *b));
         note("finish 100", began);
         let began = std::time::Instant::now();
-        gateway.read(it.id).await.unwrap();
+        gateway.get_request(it.id).await.unwrap();
         note("read", began);
         let began = std::time::Instant::now();
         gateway
-            .list(&domicile::ledger::ListFilter::default(), None, 100)
+            .list_requests(&domicile::ledger::ListFilter::default(), None, 100)
             .await
             .unwrap();
         note("list 100", began);
@@ -290,13 +290,13 @@ async fn a_million_requests() {
     let console = bed.ledger("w", Role::Desk);
     for _ in 0..50 {
         let began = std::time::Instant::now();
-        desk.to_do(&Work::ALL, None, 51).await.unwrap();
+        desk.list_tasks(&TaskKind::ALL, None, 51).await.unwrap();
         note("list tasks", began);
         let began = std::time::Instant::now();
-        console.search(&[[7; 32]], "ada").await.unwrap();
+        console.search_subject(&[[7; 32]], "ada").await.unwrap();
         note("find", began);
     }
-    let (observer, mut asker) = (bed.ledger("w", Role::Observer), Asker::default());
+    let (observer, mut asker) = (bed.ledger("w", Role::Observer), DemandClient::default());
     for _ in 0..5 {
         let began = std::time::Instant::now();
         observer.counts().await.unwrap();
@@ -310,7 +310,7 @@ async fn a_million_requests() {
             .map(|i| sealed(&keyring, &filing(&format!("{n}-{i}@example.org")), 45))
             .collect();
         let began = std::time::Instant::now();
-        gateway.file(&some, &targets).await.unwrap();
+        gateway.submit(&some, &targets).await.unwrap();
         note("submit 1000", began);
     }
     for (what, mut of) in times {

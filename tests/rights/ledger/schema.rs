@@ -1,8 +1,8 @@
 //! Tests schema migration and version checks, and the constraints that rule out invalid states.
 
 use domicile::api::names::rights::{Role, database};
-use domicile::ledger::migrate::KNOWN;
-use domicile::ledger::{LedgerError, Migrated, migrate, roles};
+use domicile::ledger::migrate::SCHEMA_VERSION;
+use domicile::ledger::{LedgerError, MigrationOutcome, migrate, roles};
 
 use super::bed::*;
 use super::{HERE, absent, claim};
@@ -13,7 +13,7 @@ async fn four_that_migrate_at_once_make_one_schema() {
     bounded(async {
         let bed = Bed::start(&[]).await;
         let root = bed.superuser("postgres").await;
-        roles::prepare(&root, "w").await.unwrap();
+        roles::ensure_roles_and_database(&root, "w").await.unwrap();
         let mut tasks = Vec::new();
         for _ in 0..4 {
             let mut session = bed.superuser(&database("w")).await;
@@ -24,8 +24,8 @@ async fn four_that_migrate_at_once_make_one_schema() {
         let mut from_nothing = 0;
         for task in tasks {
             match task.await.unwrap().unwrap() {
-                Migrated::From(0) => from_nothing += 1,
-                Migrated::From(_) | Migrated::Current => {}
+                MigrationOutcome::UpgradedFrom(0) => from_nothing += 1,
+                MigrationOutcome::UpgradedFrom(_) | MigrationOutcome::UpToDate => {}
                 other => panic!("{other:?}"),
             }
         }
@@ -36,10 +36,10 @@ async fn four_that_migrate_at_once_make_one_schema() {
             .await
             .unwrap();
         let versions: Vec<i32> = rows.iter().map(|r| r.get(0)).collect();
-        assert_eq!(versions, (1..=KNOWN).collect::<Vec<_>>());
+        assert_eq!(versions, (1..=SCHEMA_VERSION).collect::<Vec<_>>());
         assert_eq!(
             migrate(&mut session.client, "w").await.unwrap(),
-            Migrated::Current
+            MigrationOutcome::UpToDate
         );
     })
     .await;
@@ -50,15 +50,15 @@ async fn a_newer_schema_is_gone_on_with_only_if_it_says_so() {
     bounded(async {
         let bed = Bed::start(&[]).await;
         let mut root = bed.workflow("w").await;
-        let newer = KNOWN + 3;
+        let newer = SCHEMA_VERSION + 3;
         root.batch_execute(&format!(
-            "INSERT INTO ledger.schema_version (version, name, compatible_since) VALUES ({newer}, 'later', {KNOWN})"
+            "INSERT INTO ledger.schema_version (version, name, compatible_since) VALUES ({newer}, 'later', {SCHEMA_VERSION})"
         ))
         .await
         .unwrap();
         assert_eq!(
             migrate(&mut root.client, "w").await.unwrap(),
-            Migrated::Newer(newer)
+            MigrationOutcome::Newer(newer)
         );
         let observer = bed.ledger("w", Role::Observer);
         assert!(observer.counts().await.is_ok());
@@ -76,7 +76,7 @@ async fn a_newer_schema_is_gone_on_with_only_if_it_says_so() {
         // A client that is newer than the schema reports the ledger as unavailable until it is
         // migrated.
         root.batch_execute(&format!(
-            "DELETE FROM ledger.schema_version WHERE version >= {KNOWN}"
+            "DELETE FROM ledger.schema_version WHERE version >= {SCHEMA_VERSION}"
         ))
         .await
         .unwrap();
@@ -97,7 +97,7 @@ async fn a_ledger_that_is_not_made_yet_is_unavailable_and_not_an_error_for_ever(
         let worker = "rights-w-worker";
         bed.authority.issue(&bed.path(worker), worker);
         let ledger = bed.ledger("w", Role::Worker);
-        let early = ledger.claim("t", HERE, "w", 1, super::LEASE).await;
+        let early = ledger.claim_erasures("t", HERE, "w", 1, super::LEASE).await;
         assert!(
             matches!(early, Err(LedgerError::Unavailable(_))),
             "{early:?}"
@@ -120,11 +120,11 @@ async fn false_states_are_impossible() {
         let targets = [target("a", &[HERE]), target("b", &[HERE])];
         let one = sealed(&keyring, &filing("a@example.org"), 30);
         let two = sealed(&keyring, &filing("b@example.org"), 31);
-        gateway.file(&[one.clone(), two], &targets).await.unwrap();
+        gateway.submit(&[one.clone(), two], &targets).await.unwrap();
         // The first request has one finished step and one pending step. The second has a leased
         // step.
         let a = claim(&worker, "a", 2).await;
-        worker.finish(&[absent(&a[0])]).await.unwrap();
+        worker.finish_steps(&[absent(&a[0])]).await.unwrap();
         let impossible = async |what: &str, sql: &str| {
             let e = root.batch_execute(sql).await.expect_err(what);
             let code = e.code().unwrap().code().to_owned();

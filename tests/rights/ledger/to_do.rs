@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use domicile::ledger::desk::{Entry, OpenFilter, Work};
-use domicile::ledger::model::{Filing, Finding, Kind, State, Weight};
-use domicile::ledger::{Act, How};
+use domicile::ledger::desk::{RequestRow, OpenFilter, TaskKind};
+use domicile::ledger::model::{Submission, Finding, Kind, RequestState, Severity};
+use domicile::ledger::{RequestAction, AttemptResult};
 use nix::sys::signal::Signal;
 use uuid::Uuid;
 
@@ -14,19 +14,19 @@ use super::{HERE, claim, finished};
 use crate::bounded;
 use crate::servers::until;
 
-fn of_kind(kind: Kind) -> Filing {
-    Filing {
+fn of_kind(kind: Kind) -> Submission {
+    Submission {
         kind,
         ..reviewed(true)
     }
 }
 
-fn ids(entries: &[Entry]) -> Vec<Uuid> {
+fn ids(entries: &[RequestRow]) -> Vec<Uuid> {
     entries.iter().map(|entry| entry.id).collect()
 }
 
-fn failed(reason: &'static str) -> How {
-    How::Retry {
+fn failed(reason: &'static str) -> AttemptResult {
+    AttemptResult::Retry {
         after: Duration::ZERO,
         reason,
         detail: format!("it says {reason}"),
@@ -38,9 +38,9 @@ async fn what_waits_for_a_person_is_listed_by_its_legal_date() {
     bounded(async {
         let targets = both();
         let desk = Desk::with(&targets).await;
-        let file = async |filing: &Filing, days| -> Uuid {
+        let file = async |filing: &Submission, days| -> Uuid {
             let it = sealed(&desk.keyring, filing, days);
-            desk.gateway.file(&[it], &targets).await.unwrap();
+            desk.gateway.submit(&[it], &targets).await.unwrap();
             filing.id
         };
         // A request without a match and an export that is ready. Both are done in both targets.
@@ -53,7 +53,7 @@ async fn what_waits_for_a_person_is_listed_by_its_legal_date() {
             desk.export(target, &[b"data"], true).await;
         }
         let correction = file(&of_kind(Kind::Correction), 10).await;
-        let unproven = Filing {
+        let unproven = Submission {
             needs_approval: true,
             ..reviewed(true)
         };
@@ -66,47 +66,47 @@ async fn what_waits_for_a_person_is_listed_by_its_legal_date() {
         file(&reviewed(true), 40).await;
 
         let instances = desk.bed.instances("w", &[&desk.bed.address]);
-        let all = instances.to_do(&Work::ALL, None, 10).await.unwrap();
+        let all = instances.list_tasks(&TaskKind::ALL, None, 10).await.unwrap();
         assert!(all.is_fresh());
         let listed: Vec<_> = all
-            .what
+            .value
             .entries
             .iter()
-            .map(|e| (e.id, e.work.unwrap()))
+            .map(|e| (e.id, e.task.unwrap()))
             .collect();
         let expected = [
-            (nameless, Work::FileAgain),
-            (correction, Work::CarryOut),
-            (copy, Work::HandOver),
-            (unproven, Work::Approve),
-            (nobody, Work::NobodyFound),
+            (nameless, TaskKind::Resubmit),
+            (correction, TaskKind::ExecuteManually),
+            (copy, TaskKind::DeliverExport),
+            (unproven, TaskKind::Approve),
+            (nobody, TaskKind::ReviewNoMatch),
         ];
         assert_eq!(listed, expected);
         for (_, work) in expected {
-            assert_eq!(all.what.counts[&work], 1, "{work:?}");
+            assert_eq!(all.value.counts[&work], 1, "{work:?}");
         }
-        assert_eq!(all.what.counts.len(), Work::ALL.len());
-        assert_eq!(all.what.entries[0].targets, ["a", "b"]);
-        assert!(all.what.entries[2].fetch_by.is_some());
-        assert_eq!(all.what.troubles, []);
+        assert_eq!(all.value.counts.len(), TaskKind::ALL.len());
+        assert_eq!(all.value.entries[0].targets, ["a", "b"]);
+        assert!(all.value.entries[2].fetch_by.is_some());
+        assert_eq!(all.value.blockers, []);
 
         // Paginate, then filter by task kind.
         let mut after = None;
         let mut paged = Vec::new();
         while let [.., last] = &instances
-            .to_do(&Work::ALL, after, 2)
+            .list_tasks(&TaskKind::ALL, after, 2)
             .await
             .unwrap()
-            .what
+            .value
             .entries[..]
         {
             after = Some(last.cursor());
             paged.push(last.id);
         }
         assert_eq!(paged, [correction, unproven, nobody]);
-        let one = instances.to_do(&[Work::Approve], None, 10).await.unwrap();
-        assert_eq!(ids(&one.what.entries), [unproven]);
-        assert_eq!(one.what.counts, all.what.counts, "the counts ignore the filter");
+        let one = instances.list_tasks(&[TaskKind::Approve], None, 10).await.unwrap();
+        assert_eq!(ids(&one.value.entries), [unproven]);
+        assert_eq!(one.value.counts, all.value.counts, "the counts ignore the filter");
     })
     .await;
 }
@@ -121,9 +121,9 @@ async fn what_an_administrator_must_mend_is_one_line_however_many_wait() {
         }
         let instances = desk.bed.instances("w", &[&desk.bed.address]);
         let troubles = async || {
-            let list = instances.to_do(&Work::ALL, None, 10).await.unwrap();
-            assert_eq!(list.what.entries, []);
-            list.what.troubles
+            let list = instances.list_tasks(&TaskKind::ALL, None, 10).await.unwrap();
+            assert_eq!(list.value.entries, []);
+            list.value.blockers
         };
         // The first failures are retried for several minutes without being listed.
         for tries in 1..=5 {
@@ -137,12 +137,12 @@ async fn what_an_administrator_must_mend_is_one_line_however_many_wait() {
         assert_eq!(refused[0].target.as_deref(), Some("a"));
         assert_eq!((&*refused[0].reason, refused[0].waiting), ("refused", 3));
         assert_eq!(refused[0].detail.as_deref(), Some("it says refused"));
-        assert!(refused[0].nearest.is_some());
+        assert!(refused[0].nearest_deadline.is_some());
 
         // A target-wide failure replaces the target's other blockers.
         let down = Some(("unreachable", "start it"));
         desk.worker
-            .tell("a", HERE, down, Duration::from_secs(60))
+            .report_target_health("a", HERE, down, Duration::from_secs(60))
             .await
             .unwrap();
         let down = troubles().await;
@@ -150,12 +150,12 @@ async fn what_an_administrator_must_mend_is_one_line_however_many_wait() {
         assert_eq!((&*down[0].reason, down[0].waiting), ("unreachable", 3));
 
         // Target `a` is removed from the workflow, and the rules of target `b` have an omission.
-        desk.worker.adopt(2, &targets[1..]).await.unwrap();
-        let history = Finding::new(Weight::LeavesOut, "list it").about("audit.history");
-        let rules = targets[1].rules();
+        desk.worker.publish_targets(2, &targets[1..]).await.unwrap();
+        let history = Finding::new(Severity::Omission, "list it").with_object("audit.history");
+        let rules = targets[1].rules_digest();
         let told = desk
             .worker
-            .report("b", HERE, Some(&rules), &[history])
+            .report_findings("b", HERE, Some(&rules), &[history])
             .await;
         assert_eq!(told, Ok(true));
         let only_b = desk.file(&reviewed(true), &targets[1..]).await;
@@ -188,19 +188,19 @@ async fn lists_have_what_is_looked_for_page_by_page() {
             filed.push(desk.file(&of_kind(kind), &targets).await);
         }
         let instances = desk.bed.instances("w", &[&desk.bed.address]);
-        let open = async |states: &[State], kind, after, most| {
+        let open = async |states: &[RequestState], kind, after, most| {
             let filter = OpenFilter {
                 states: states.to_vec(),
                 kind,
                 due_before: None,
             };
-            instances.open(&filter, after, most).await.unwrap().what
+            instances.list_open(&filter, after, most).await.unwrap().value
         };
         let all = [
-            State::AwaitingApproval,
-            State::Open,
-            State::InReview,
-            State::Ready,
+            RequestState::AwaitingApproval,
+            RequestState::Open,
+            RequestState::InReview,
+            RequestState::Ready,
         ];
         let whole = open(&all, None, None, 10).await;
         assert_eq!(ids(&whole), filed);
@@ -219,41 +219,41 @@ async fn lists_have_what_is_looked_for_page_by_page() {
         )
         .await;
         assert_eq!(ids(&rest), [filed[4]]);
-        assert_eq!(open(&[State::Ready], None, None, 10).await, []);
+        assert_eq!(open(&[RequestState::Ready], None, None, 10).await, []);
 
         // Closed requests are listed newest first.
         for target in ["a", "b"] {
             assert_eq!(desk.finish(target, Some(true)).await, 2);
         }
         desk.gateway
-            .act(
+            .apply_action(
                 filed[1],
                 "ben",
-                &Act::Close {
+                &RequestAction::Close {
                     outcome: Some("refused".to_owned()),
                 },
             )
             .await
             .unwrap();
         desk.gateway
-            .act(filed[3], "ben", &Act::Withdraw)
+            .apply_action(filed[3], "ben", &RequestAction::Withdraw)
             .await
             .unwrap();
-        let ways = [State::Closed, State::Withdrawn];
-        let ended = instances.ended(&ways, None, None, 10).await.unwrap().what;
+        let ways = [RequestState::Closed, RequestState::Withdrawn];
+        let ended = instances.list_closed(&ways, None, None, 10).await.unwrap().value;
         assert_eq!(ids(&ended)[..2], [filed[3], filed[1]]);
         assert_eq!(ended.len(), 4);
         assert_eq!(ended[1].outcome.as_deref(), Some("refused"));
         let before = Some(ended[0].cursor());
-        let rest = instances.ended(&ways, None, before, 10).await.unwrap().what;
+        let rest = instances.list_closed(&ways, None, before, 10).await.unwrap().value;
         assert_eq!(rest, ended[1..]);
         let refused = instances
-            .ended(&ways, Some(Kind::Correction), None, 10)
+            .list_closed(&ways, Some(Kind::Correction), None, 10)
             .await;
-        assert_eq!(ids(&refused.unwrap().what), [filed[1]]);
-        let one = instances.request(filed[1]).await.unwrap().what.unwrap();
-        assert_eq!(one.view.state, State::Closed);
-        assert_eq!(instances.request(Uuid::nil()).await.unwrap().what, None);
+        assert_eq!(ids(&refused.unwrap().value), [filed[1]]);
+        let one = instances.get_request(filed[1]).await.unwrap().value.unwrap();
+        assert_eq!(one.view.state, RequestState::Closed);
+        assert_eq!(instances.get_request(Uuid::nil()).await.unwrap().value, None);
     })
     .await;
 }
@@ -268,26 +268,26 @@ async fn a_standby_answers_for_a_primary_that_does_not_and_says_how_old_that_is(
             .bed
             .instances("w", &[&desk.bed.address, &standby.address]);
         let follower = instances.clone();
-        let following = tokio::spawn(async move { follower.follow().await });
+        let following = tokio::spawn(async move { follower.track_primary_lsn().await });
         let id = desk.file(&reviewed(true), &targets).await;
         until("the standby has replayed the request", async || {
             let alone = desk.bed.instances("w", &[&standby.address]);
-            let read = alone.request(id).await.unwrap();
+            let read = alone.get_request(id).await.unwrap();
             assert_eq!(
                 read.age(),
                 None,
                 "the age is unknown without contact to the primary"
             );
-            read.what.is_some()
+            read.value.is_some()
         })
         .await;
 
         // While the primary is frozen, the standby serves the read without a long delay.
-        assert!(instances.request(id).await.unwrap().is_fresh());
+        assert!(instances.get_request(id).await.unwrap().is_fresh());
         desk.bed.signal(Signal::SIGSTOP);
         let began = std::time::Instant::now();
-        let read = instances.request(id).await.unwrap();
-        assert!(read.what.is_some() && read.is_fresh(), "{:?}", read.age());
+        let read = instances.get_request(id).await.unwrap();
+        assert!(read.value.is_some() && read.is_fresh(), "{:?}", read.age());
         assert!(
             began.elapsed() < Duration::from_secs(1),
             "{:?}",
@@ -295,8 +295,8 @@ async fn a_standby_answers_for_a_primary_that_does_not_and_says_how_old_that_is(
         );
         // The result ages from the last contact with the primary.
         until("the result is stale", async || {
-            let read = instances.request(id).await.unwrap();
-            assert!(read.what.is_some());
+            let read = instances.get_request(id).await.unwrap();
+            assert!(read.value.is_some());
             !read.is_fresh()
         })
         .await;
@@ -304,12 +304,12 @@ async fn a_standby_answers_for_a_primary_that_does_not_and_says_how_old_that_is(
         // Once the primary resumes, it is queried again.
         desk.bed.signal(Signal::SIGCONT);
         until("the result is fresh", async || {
-            instances.request(id).await.unwrap().is_fresh()
+            instances.get_request(id).await.unwrap().is_fresh()
         })
         .await;
         standby.kill();
         desk.bed.kill();
-        assert!(instances.request(id).await.is_err(), "all instances are down");
+        assert!(instances.get_request(id).await.is_err(), "all instances are down");
         following.abort();
     })
     .await;

@@ -2,7 +2,7 @@
 //! a worker pool down.
 
 use domicile::api::names::rights::Role;
-use domicile::ledger::demand::Asker;
+use domicile::ledger::demand::DemandClient;
 use domicile::rules::scaling::{Doubt, Pool, ScalingDecision, ScalingMemory, ScalingSettings};
 use nix::sys::signal::Signal;
 use tokio_postgres::Client;
@@ -20,7 +20,7 @@ const STEP: f64 = 15.0;
 /// Scales one worker pool as the operator does.
 #[derive(Default)]
 struct Keeper {
-    asker: Asker,
+    asker: DemandClient,
     memory: ScalingMemory,
     now: f64,
     workers: Option<u32>,
@@ -295,7 +295,7 @@ async fn only_observers_and_gateways_are_told() {
             (Role::Gateway, true),
             (Role::Worker, false),
         ] {
-            let reading = Asker::default().read(desk.bed.reach("w", who)).await;
+            let reading = DemandClient::default().read(desk.bed.reach("w", who)).await;
             assert_eq!(reading.is_ok(), told, "{who:?}: {reading:?}");
         }
     })

@@ -2,8 +2,8 @@
 //! preserved, and the clients of those releases keep working.
 
 use domicile::api::names::rights::{Role, database};
-use domicile::ledger::model::{Outcome, State};
-use domicile::ledger::{Act, Changed, How};
+use domicile::ledger::model::{FinalOutcome, RequestState};
+use domicile::ledger::{RequestAction, ActionOutcome, AttemptResult};
 use serde_json::json;
 use tokio_postgres::Client;
 
@@ -188,15 +188,15 @@ async fn goes_on_from(version: usize) {
         let states = async || {
             let mut states = Vec::new();
             for n in 1..=5 {
-                let view = gateway.read(uuid(n).parse().unwrap()).await.unwrap();
+                let view = gateway.get_request(uuid(n).parse().unwrap()).await.unwrap();
                 states.push(view.unwrap().state);
             }
             states
         };
-        use State::{AwaitingApproval, Closed, InReview, Open};
+        use RequestState::{AwaitingApproval, Closed, InReview, Open};
         assert_eq!(states().await, [Closed, Open, Open, Open, AwaitingApproval]);
         let first: uuid::Uuid = uuid(1).parse().unwrap();
-        let proof = gateway.read(first).await.unwrap().unwrap().steps.remove(0).evidence;
+        let proof = gateway.get_request(first).await.unwrap().unwrap().steps.remove(0).evidence;
         assert_eq!(proof.unwrap().0["erased"], json!([{"rows": 0}]));
         // An older gateway's prepared statement still works after the upgrade.
         let state: String = old.query_one(&read, &[&first]).await.unwrap().get(0);
@@ -204,29 +204,29 @@ async fn goes_on_from(version: usize) {
         // A search for the data subject finds all five requests.
         let hash: Vec<u8> = root.query_one("SELECT sha256('a')", &[]).await.unwrap().get(0);
         let console = bed.ledger("w", Role::Desk);
-        let look = console.search(&[hash.try_into().unwrap()], "ada").await;
-        let found = console.found(look.unwrap().unwrap(), "ada").await;
+        let look = console.search_subject(&[hash.try_into().unwrap()], "ada").await;
+        let found = console.search_results(look.unwrap().unwrap(), "ada").await;
         assert_eq!(found.unwrap().unwrap().len(), 5);
-        worker.adopt(1, &[target("a", &[HERE])]).await.unwrap();
+        worker.publish_targets(1, &[target("a", &[HERE])]).await.unwrap();
         // The target's response was lost, so data may have been erased.
         let lost = uuid(3).parse().unwrap();
-        assert_eq!(gateway.act(lost, "ben", &Act::Withdraw).await, Ok(Changed::TooLate));
+        assert_eq!(gateway.apply_action(lost, "ben", &RequestAction::Withdraw).await, Ok(ActionOutcome::TooLate));
         let last = uuid(5).parse().unwrap();
-        assert_eq!(gateway.act(last, "ben", &Act::Approve).await, Ok(Changed::Yes));
+        assert_eq!(gateway.apply_action(last, "ben", &RequestAction::Approve).await, Ok(ActionOutcome::Applied));
         root.batch_execute("UPDATE ledger.step SET due_at = now() WHERE state = 'waiting'")
             .await
             .unwrap();
-        let claimed = worker.claim("a", HERE, "new", 9, LEASE).await.unwrap();
+        let claimed = worker.claim_erasures("a", HERE, "new", 9, LEASE).await.unwrap();
         let results: Vec<_> = claimed
             .iter()
             .map(|c| {
                 // As in the worker, the match is unknown if an earlier release erased data or may
                 // have done so.
-                let found = c.erasure.is_none().then_some(false);
-                finished(c, How::Done(Outcome::Absent, said(found)))
+                let found = c.prior_evidence.is_none().then_some(false);
+                finished(c, AttemptResult::Done(FinalOutcome::Absent, said(found)))
             })
             .collect();
-        assert_eq!(worker.finish(&results).await, Ok(vec![true; 4]));
+        assert_eq!(worker.finish_steps(&results).await, Ok(vec![true; 4]));
         assert_eq!(states().await, [Closed, Closed, Closed, Closed, InReview]);
     })
     .await;

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use domicile::api::names::rights::{Role, role};
-use domicile::ledger::model::{Filing, Identifiers, Kind};
-use domicile::ledger::{Ledger, SealedFiling};
+use domicile::ledger::model::{Submission, Identifiers, Kind};
+use domicile::ledger::{Ledger, EncryptedSubmission};
 use domicile::rules::deadlines::clocks;
 use domicile::shared::postgres::client_config;
 use jiff::{Timestamp, ToSpan as _, Unit};
@@ -39,18 +39,18 @@ const PATIENCE: Duration = Duration::from_secs(10);
 async fn fill(ledger: &Desk, open: u32) {
     for begin in (0..open).step_by(BATCH as usize) {
         let some = sealed(ledger, begin..open.min(begin + BATCH));
-        ledger.gateway.file(&some, &systems()).await.unwrap();
+        ledger.gateway.submit(&some, &systems()).await.unwrap();
     }
     let tidy = "VACUUM ANALYZE ledger.request, ledger.step, ledger.closed";
     ledger.root.batch_execute(tidy).await.unwrap();
 }
 
-fn sealed(ledger: &Desk, numbers: Range<u32>) -> Vec<SealedFiling> {
+fn sealed(ledger: &Desk, numbers: Range<u32>) -> Vec<EncryptedSubmission> {
     numbers
         .map(|n| {
             let hours = i64::from(n) % 960;
             let received_at = Timestamp::now().checked_sub(hours.hours()).unwrap();
-            let filing = Filing {
+            let filing = Submission {
                 kind: match n % 100 {
                     0 => Kind::Correction,
                     1 => Kind::OptOut,
@@ -63,7 +63,7 @@ fn sealed(ledger: &Desk, numbers: Range<u32>) -> Vec<SealedFiling> {
             };
             let clocks = clocks(&filing.regimes, filing.kind, filing.received_at).unwrap();
             let (first, last) = (clocks.acknowledge_by, clocks.answer_by);
-            ledger.keyring.seal(&filing, first, last).unwrap()
+            ledger.keyring.encrypt_submission(&filing, first, last).unwrap()
         })
         .collect()
 }
@@ -127,7 +127,7 @@ async fn filing_ratio(runs: usize) -> Figure {
                 let begin = (run * 10 + batch) * BATCH;
                 let some = sealed(ledger, begin..begin + BATCH);
                 let began = Instant::now();
-                ledger.gateway.file(&some, &systems()).await.unwrap();
+                ledger.gateway.submit(&some, &systems()).await.unwrap();
                 *took += began.elapsed();
             }
         }
@@ -179,7 +179,7 @@ impl Turns<'_> {
 /// Claims and finishes steps until `stop` is set, ignoring ledger errors.
 async fn work(worker: Ledger, target: String, ended: Arc<AtomicBool>) {
     while !ended.load(Ordering::Relaxed) {
-        let claimed = worker.claim(&target, HERE, "bench", 100, LEASE).await;
+        let claimed = worker.claim_erasures(&target, HERE, "bench", 100, LEASE).await;
         let claimed = claimed.unwrap_or_default();
         if claimed.is_empty() {
             // The ledger is unavailable or has no work.
@@ -187,7 +187,7 @@ async fn work(worker: Ledger, target: String, ended: Arc<AtomicBool>) {
         }
         let done: Vec<_> = claimed.iter().map(absent).collect();
         // If the result is lost, the step is claimed again when its lease expires.
-        let _ = worker.finish(&done).await;
+        let _ = worker.finish_steps(&done).await;
     }
 }
 

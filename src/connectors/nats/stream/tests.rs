@@ -30,7 +30,7 @@ fn settings_say_how_people_are_erased() {
         json!({"sealed": true}),
         json!({"deny_purge": true, "deny_delete": true}),
     ] {
-        assert_eq!(of(never).unwrap_err().reason, Reason::Refused);
+        assert_eq!(of(never).unwrap_err().reason, FailureReason::Refused);
     }
 }
 
@@ -98,7 +98,7 @@ fn a_copy_is_known_by_its_origins() {
     assert_eq!(mirror(near.clone(), 1, 9).left(None), Left::Unknown);
     for lost in [-1, 60_000_000_000] {
         let failure = mirror(near.clone(), lost, 0).check_current().unwrap_err();
-        assert_eq!(failure.reason, Reason::Unreachable);
+        assert_eq!(failure.reason, FailureReason::Unreachable);
     }
     // Another account's stream may have the same name.
     let far = json!({"name": "O", "external": {"api": "$JS.far.API", "deliver": "x"}});

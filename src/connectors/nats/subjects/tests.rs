@@ -19,7 +19,7 @@ fn of(texts: &[&str], values: &[(&str, &str)]) -> Vec<String> {
 
 fn refused(texts: &[&str], values: &[(&str, &str)]) -> bool {
     let answer = subjects(texts).of(&person(values));
-    answer.is_err_and(|f| f.reason == Reason::Identifier)
+    answer.is_err_and(|f| f.reason == FailureReason::Identifier)
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn searched(change: impl FnOnce(&mut Value)) -> Result<Vec<u64>, Reason> {
+fn searched(change: impl FnOnce(&mut Value)) -> Result<Vec<u64>, FailureReason> {
     let mut answer = json!({
         "timed_out": false,
         "_shards": {"total": 2, "successful": 2, "skipped": 0, "failed": 0},
@@ -16,26 +16,26 @@ fn searched(change: impl FnOnce(&mut Value)) -> Result<Vec<u64>, Reason> {
 fn only_a_search_that_reached_everything_counts() {
     assert_eq!(searched(|_| ()), Ok(vec![3, 0]));
     for (reason, pointer, value) in [
-        (Reason::Unreachable, "/_shards/successful", json!(1)),
-        (Reason::Unreachable, "/_shards/failed", json!(1)),
-        (Reason::Unreachable, "/_shards/failed", json!(null)),
-        (Reason::Unreachable, "/_shards", json!({})),
+        (FailureReason::Unreachable, "/_shards/successful", json!(1)),
+        (FailureReason::Unreachable, "/_shards/failed", json!(1)),
+        (FailureReason::Unreachable, "/_shards/failed", json!(null)),
+        (FailureReason::Unreachable, "/_shards", json!({})),
         (
-            Reason::Unreachable,
+            FailureReason::Unreachable,
             "/_shards",
             json!({"total": 0, "successful": 0, "failed": 0}),
         ),
-        (Reason::Timeout, "/timed_out", json!(true)),
-        (Reason::Timeout, "/timed_out", json!(null)),
-        (Reason::Protocol, "/aggregations", json!({})),
-        (Reason::Protocol, "/aggregations/people/buckets", json!([])),
+        (FailureReason::Timeout, "/timed_out", json!(true)),
+        (FailureReason::Timeout, "/timed_out", json!(null)),
+        (FailureReason::Protocol, "/aggregations", json!({})),
+        (FailureReason::Protocol, "/aggregations/people/buckets", json!([])),
         (
-            Reason::Protocol,
+            FailureReason::Protocol,
             "/aggregations/people/buckets/1/doc_count",
             json!("0"),
         ),
         (
-            Reason::Protocol,
+            FailureReason::Protocol,
             "/aggregations/people/buckets/1",
             json!(null),
         ),
@@ -44,10 +44,10 @@ fn only_a_search_that_reached_everything_counts() {
         assert_eq!(changed, Err(reason), "{pointer} {value}");
     }
     let early = searched(|answer| answer["terminated_early"] = json!(true));
-    assert_eq!(early, Err(Reason::Timeout));
+    assert_eq!(early, Err(FailureReason::Timeout));
 }
 
-fn after(status: u16, answer: &Value) -> Result<Deleted, Failure> {
+fn after(status: u16, answer: &Value) -> Result<Deleted, TargetError> {
     let status = StatusCode::from_u16(status).unwrap();
     deleted(status, answer.to_string().as_bytes(), "orders")
 }
@@ -68,11 +68,11 @@ fn a_deletion_says_what_was_kept() {
     kept["failures"] = json!([{"index": "orders", "id": "secret", "status": 403, "cause": {
         "type": "cluster_block_exception", "reason": "index [orders] blocked by: [FORBIDDEN/8/index write (api)];"}}]);
     let failure = after(403, &kept).unwrap().failure.unwrap();
-    assert_eq!(failure.reason, Reason::Refused);
+    assert_eq!(failure.reason, FailureReason::Refused);
     assert!(failure.detail.contains("read-only") && !failure.detail.contains("secret"));
     kept["failures"][0]["status"] = json!(429);
     let full = after(429, &kept).unwrap().failure.unwrap();
-    assert_eq!(full.reason, Reason::Unreachable);
+    assert_eq!(full.reason, FailureReason::Unreachable);
     let mut cancelled = whole;
     cancelled["canceled"] = json!("by user request");
     assert!(after(200, &cancelled).unwrap().failure.is_some());
@@ -82,8 +82,8 @@ fn a_deletion_says_what_was_kept() {
 fn a_deletion_that_says_nothing_may_have_been_done() {
     for odd in [json!({}), json!({"failures": []}), json!({"deleted": 3})] {
         let failure = after(200, &odd).unwrap_err();
-        assert!(failure.perhaps_done, "{odd}");
-        assert_eq!(failure.reason, Reason::Protocol);
+        assert!(failure.maybe_applied, "{odd}");
+        assert_eq!(failure.reason, FailureReason::Protocol);
     }
 }
 

@@ -106,7 +106,7 @@ fn settings_of_the_index_count_where_the_field_has_none() {
     assert_eq!(id.longest, Some(10));
 }
 
-fn all(found: Vec<Found>) -> Result<(Field, Vec<&'static str>), Reason> {
+fn all(found: Vec<Found>) -> Result<(Field, Vec<&'static str>), FailureReason> {
     let of = ["a-1", "a-2", "a-3"].into_iter().zip(found);
     of_all("id", "a-*", of).map_err(|failure| failure.reason)
 }
@@ -122,12 +122,12 @@ fn a_field_is_the_same_in_all_indices() {
     let number = || Found::Field(field("id"));
     let (both, without) = all(vec![text(Some(9)), Found::Nothing, text(None)]).unwrap();
     assert_eq!((both.longest, without), (Some(9), vec!["a-2"]));
-    assert_eq!(all(vec![text(None), number()]), Err(Reason::Refused));
+    assert_eq!(all(vec![text(None), number()]), Err(FailureReason::Refused));
     let off = Found::Unusable("why".into());
-    assert_eq!(all(vec![number(), off]), Err(Reason::Refused));
+    assert_eq!(all(vec![number(), off]), Err(FailureReason::Refused));
     assert_eq!(
         all(vec![Found::Nothing, Found::Nothing]),
-        Err(Reason::Missing)
+        Err(FailureReason::Missing)
     );
-    assert_eq!(all(vec![]), Err(Reason::Missing));
+    assert_eq!(all(vec![]), Err(FailureReason::Missing));
 }

@@ -11,7 +11,7 @@ fn rule() -> IndexErasure {
 }
 
 /// Resolves two indices, of which the second has this additional setting.
-fn indices(setting: &str, value: &str) -> Result<Indices, Failure> {
+fn indices(setting: &str, value: &str) -> Result<Indices, TargetError> {
     let settings = json!({
         "orders-1": {"settings": {"index.uuid": "a", "index.replication.type": "DOCUMENT"}},
         "orders-2": {"settings": {"index.uuid": "b", setting: value}},
@@ -84,7 +84,7 @@ fn an_index_that_searches_leave_out_or_others_fill_proves_nothing() {
         ("index.plugins.replication.follower.leader_index", "x"),
     ] {
         let failure = indices(setting, value).unwrap_err();
-        assert_eq!(failure.reason, Reason::Refused);
+        assert_eq!(failure.reason, FailureReason::Refused);
         assert!(failure.detail.contains("orders-2"), "{failure}");
     }
 }
@@ -118,11 +118,11 @@ fn two_fields_are_of_one_element_if_the_list_is_nested() {
     };
     assert!(look("nested").is_ok());
     let failure = look("object").unwrap_err();
-    assert!(failure.reason == Reason::Refused && failure.detail.contains("type nested"));
+    assert!(failure.reason == FailureReason::Refused && failure.detail.contains("type nested"));
 }
 
 #[test]
 fn no_index_is_a_missing_one() {
     let none = Indices::understand(&rule(), &json!({}), &json!({})).unwrap_err();
-    assert_eq!(none.reason, Reason::Missing);
+    assert_eq!(none.reason, FailureReason::Missing);
 }

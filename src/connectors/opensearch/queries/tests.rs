@@ -32,13 +32,13 @@ fn fields() -> BTreeMap<String, Field> {
     found.into_iter().collect()
 }
 
-fn query(rule: &IndexErasure, person: &[(&str, &str)]) -> Result<Value, Failure> {
+fn query(rule: &IndexErasure, person: &[(&str, &str)]) -> Result<Value, TargetError> {
     let person: Identifiers = person.iter().copied().collect();
     of_person(rule, &fields(), &person).map(|query| query.filter)
 }
 
 /// Returns the terms that the query searches for in a field.
-fn values(field: &str, identifier: &str) -> Result<Value, Failure> {
+fn values(field: &str, identifier: &str) -> Result<Value, TargetError> {
     let query = query(&rule(&[(field, "x")]), &[("x", identifier)])?;
     Ok(query
         .pointer("/bool/filter/0/terms")
@@ -80,7 +80,7 @@ fn who_may_be_there_without_being_found_is_refused() {
         ("email", " "),
     ] {
         let failure = values(field, identifier).unwrap_err();
-        assert_eq!(failure.reason, Reason::Identifier, "{field}");
+        assert_eq!(failure.reason, FailureReason::Identifier, "{field}");
         assert!(!failure.detail.contains("longer-than"), "{failure}");
     }
 }
@@ -115,7 +115,7 @@ fn only_the_kind_that_is_meant_is_found() {
         of_kind(&orders, &fields()).unwrap_err(),
     ] {
         assert!(
-            failure.reason == Reason::Refused
+            failure.reason == FailureReason::Refused
                 && failure.detail.contains("is not valid for the field's type")
         );
     }

@@ -21,7 +21,7 @@ fn omissions_accepted_by_their_earlier_text_stay_accepted() {
     let finding = filtered_alias("sales");
     let earlier = "alias sales shows only a part of its indices (filter or search_routing), and people stay in the others: name the \
         indices themselves";
-    assert!(finding.is_called(earlier), "{finding:?}");
+    assert!(finding.matches_acceptance(earlier), "{finding:?}");
     let without = ["a", "b", "c"].map(|index| ("id".to_owned(), index.to_owned()));
     let indices = Indices {
         fields: BTreeMap::new(),
@@ -34,5 +34,5 @@ fn omissions_accepted_by_their_earlier_text_stay_accepted() {
     };
     let finding = of_indices(&indices, "*").remove(0);
     let earlier = "index a, b, c has no field id, so nobody is found there: if it has people's data, give it a rule of its own";
-    assert!(finding.is_called(earlier), "{finding:?}");
+    assert!(finding.matches_acceptance(earlier), "{finding:?}");
 }

@@ -15,7 +15,7 @@ fn a_url_is_one_of_a_server() {
         "https://u:p%@search:port",
     ] {
         let failure = server(url).unwrap();
-        assert_eq!(failure.reason, Reason::Credentials, "{url}");
+        assert_eq!(failure.reason, FailureReason::Credentials, "{url}");
         assert!(!failure.detail.contains("search"), "{failure}");
     }
     assert_eq!(server("http://u:p%40@search:9200/below/\n"), None);

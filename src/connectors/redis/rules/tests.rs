@@ -3,7 +3,7 @@
 use super::super::server::tests::server;
 use super::*;
 
-fn words(changes: &[(&str, &str)], said: bool) -> Vec<(Weight, &'static str)> {
+fn words(changes: &[(&str, &str)], said: bool) -> Vec<(Severity, &'static str)> {
     let known = [
         "cannot write its append-only file",
         "RDB snapshot failed",
@@ -21,7 +21,7 @@ fn words(changes: &[(&str, &str)], said: bool) -> Vec<(Weight, &'static str)> {
     };
     findings
         .iter()
-        .map(|f| (f.weight, word(&f.detail)))
+        .map(|f| (f.severity, word(&f.detail)))
         .collect()
 }
 
@@ -32,10 +32,10 @@ fn a_server_that_would_bring_people_back_is_told_of() {
     let failed = ("bgsave_status:ok", "bgsave_status:err");
     assert_eq!(words(&[], false), []);
     assert_eq!(words(&[old], false), []);
-    assert_eq!(words(&[old, hours], false), [(Weight::Fails, "hours old")]);
+    assert_eq!(words(&[old, hours], false), [(Severity::Blocking, "hours old")]);
     assert_eq!(
         words(&[old, failed], false),
-        [(Weight::Fails, "RDB snapshot failed")]
+        [(Severity::Blocking, "RDB snapshot failed")]
     );
     // Nothing has changed since the snapshot.
     assert_eq!(
@@ -49,7 +49,7 @@ fn a_server_that_would_bring_people_back_is_told_of() {
     assert_eq!(words(&[log, old, hours], true), []);
     assert_eq!(
         words(&[log, unwritten], true),
-        [(Weight::Fails, "cannot write its append-only file")]
+        [(Severity::Blocking, "cannot write its append-only file")]
     );
 }
 
@@ -57,7 +57,7 @@ fn a_server_that_would_bring_people_back_is_told_of() {
 fn what_is_assumed_is_said_unless_the_target_says_it() {
     let log = ("aof_enabled:0", "aof_enabled:1");
     let away = ("backlog_active:0", "backlog_active:1");
-    let advice = |word| (Weight::Advice, word);
+    let advice = |word| (Severity::Advice, word);
     assert_eq!(
         words(&[log, away], false),
         [advice("BGREWRITEAOF"), advice("replicas may keep")]

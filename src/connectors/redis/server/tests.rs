@@ -35,16 +35,16 @@ fn a_primary_is_one_that_says_so() {
     for (info, reason, words) in [
         (
             info(&[("role:master", "role:slave")]),
-            Reason::Refused,
+            FailureReason::Refused,
             "is a replica",
         ),
         (
             info(&[("cluster_enabled:0", "cluster_enabled:1")]),
-            Reason::Refused,
+            FailureReason::Refused,
             "cluster",
         ),
-        (String::new(), Reason::Protocol, "INFO"),
-        ("redis_version:1\r\n".to_owned(), Reason::Protocol, "INFO"),
+        (String::new(), FailureReason::Protocol, "INFO"),
+        ("redis_version:1\r\n".to_owned(), FailureReason::Protocol, "INFO"),
     ] {
         let failure = Server::understand(&info, Timestamp::UNIX_EPOCH).unwrap_err();
         assert_eq!(failure.reason, reason);

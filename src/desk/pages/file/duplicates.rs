@@ -1,8 +1,8 @@
 //! Detects an open request of the same type for the data subject of a new request.
 
 use domicile_ledger::LedgerError;
-use domicile_ledger::model::Filing;
-use domicile_ledger::spelling::plain;
+use domicile_ledger::model::Submission;
+use domicile_ledger::spelling::normalize;
 use tracing::warn;
 use uuid::Uuid;
 
@@ -17,7 +17,7 @@ use crate::visitor::Visitor;
 pub(super) async fn find_open_duplicate(
     desk: &Desk,
     visitor: &Visitor,
-    filing: &Filing,
+    filing: &Submission,
     id: Uuid,
 ) -> Option<Uuid> {
     if !visitor.may.identify {
@@ -26,12 +26,12 @@ pub(super) async fn find_open_duplicate(
     let keyring = super::keyring(desk, "/file").ok()?;
     let identifiers = filing.identifiers.iter();
     let hashes: Vec<_> = identifiers
-        .map(|(name, value)| keyring.hash(name, &plain(value)))
+        .map(|(name, value)| keyring.hash(name, &normalize(value)))
         .collect();
     let user = deeds::recorded(&visitor.user);
     let search = async {
-        match desk.writing.search(&hashes, &user).await? {
-            Some(ticket) => desk.writing.found(ticket, &user).await,
+        match desk.writing.search_subject(&hashes, &user).await? {
+            Some(ticket) => desk.writing.search_results(ticket, &user).await,
             None => Ok::<_, LedgerError>(None),
         }
     };
@@ -40,6 +40,6 @@ pub(super) async fn find_open_duplicate(
         .inspect_err(|error| warn!(%error, "failed to search for duplicate requests"));
     let mut requests = found.ok()??.into_iter();
     let duplicate = requests
-        .find(|other| other.id != id && other.kind == filing.kind && !other.state.has_ended());
+        .find(|other| other.id != id && other.kind == filing.kind && !other.state.is_terminal());
     duplicate.map(|other| other.id)
 }

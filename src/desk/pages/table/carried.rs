@@ -42,7 +42,7 @@ pub(super) fn seal(
     bytes: &[u8],
 ) -> anyhow::Result<String> {
     let packed = zstd::encode_all(bytes, EFFORT).context("failed to compress the spreadsheet")?;
-    let sealed = keyring.seal_text(&thing.purpose(user), &packed)?;
+    let sealed = keyring.encrypt_token(&thing.purpose(user), &packed)?;
     Ok(STANDARD.encode(sealed))
 }
 
@@ -57,7 +57,7 @@ pub(super) fn open(
     let sealed = STANDARD
         .decode(carried)
         .context("the form data is not valid Base64")?;
-    let packed = keyring.open_text(&thing.purpose(user), &sealed)?;
+    let packed = keyring.decrypt_token(&thing.purpose(user), &sealed)?;
     let mut bytes = Vec::new();
     let unpacked = zstd::Decoder::new(&packed[..])?;
     unpacked.take(MOST).read_to_end(&mut bytes)?;

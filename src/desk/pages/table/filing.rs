@@ -14,7 +14,7 @@ use axum::response::Response;
 use domicile_api::names::rights::FRONT_DESK;
 use domicile_ledger::model::Kind;
 use domicile_ledger::sealing::Keyring;
-use domicile_ledger::{Filed, LedgerError, MOST_FILINGS, SealedFiling};
+use domicile_ledger::{SubmitResult, LedgerError, MAX_SUBMISSIONS_PER_BATCH, EncryptedSubmission};
 use domicile_rights::gateway::delivery::Delivery;
 use domicile_rights::gateway::preparation::{Prepared, idempotency_key, prepare};
 use domicile_rights::gateway::problem::Problem;
@@ -144,7 +144,7 @@ impl Work {
     }
 
     async fn go_on(&mut self) {
-        let some = self.requests.iter().skip(self.sent).take(MOST_FILINGS);
+        let some = self.requests.iter().skip(self.sent).take(MAX_SUBMISSIONS_PER_BATCH);
         let some: Vec<usize> = some.copied().collect();
         let count = some.len();
         let (desk, keyring) = (self.desk.clone(), self.keyring.clone());
@@ -179,7 +179,7 @@ impl Work {
         prepared: Vec<((u32, Kind), Result<Prepared, Problem>)>,
     ) -> Result<(), LedgerError> {
         let ready = prepared.iter().filter_map(|(_, one)| one.as_ref().ok());
-        let sealed: Vec<SealedFiling> = ready.map(|one| one.sealed.clone()).collect();
+        let sealed: Vec<EncryptedSubmission> = ready.map(|one| one.sealed.clone()).collect();
         let filed = file_all(&self.desk, &self.visitor, &sealed).await?;
         let mut filed = filed.into_iter();
         for (key, one) in prepared {
@@ -271,12 +271,12 @@ fn prepared(
     prepare(body, Way::InBulk(n), Some(key), &desk.rules, keyring)
 }
 
-fn outcome(filed: Filed, prepared: &Prepared) -> Outcome {
+fn outcome(filed: SubmitResult, prepared: &Prepared) -> Outcome {
     let id = prepared.filing.id;
     let (reference, result) = match filed {
-        Filed::Same(first) if first != id => (first, "filed before"),
-        Filed::New | Filed::Same(_) => (id, "filed"),
-        Filed::Conflict(first) => {
+        SubmitResult::Duplicate(first) if first != id => (first, "filed before"),
+        SubmitResult::Created | SubmitResult::Duplicate(_) => (id, "filed"),
+        SubmitResult::Conflict(first) => {
             let why = "already submitted with a different message, channel or set of laws";
             return not_filed(first.to_string(), why.to_owned());
         }

@@ -183,9 +183,9 @@ impl IdentityProvider {
 
     /// Returns a session cookie as it would be if it had been issued `minutes` earlier.
     pub fn backdate_session(&self, keys: &Path, cookie: &str, minutes: i64) -> String {
-        let keyring = Keyring::read(keys).unwrap();
+        let keyring = Keyring::load(keys).unwrap();
         let purpose = format!("__Host-desk {} desk email", self.issuer);
-        let json = keyring.open_text(&purpose, &URL_SAFE_NO_PAD.decode(cookie).unwrap());
+        let json = keyring.decrypt_token(&purpose, &URL_SAFE_NO_PAD.decode(cookie).unwrap());
         let mut content: Value = serde_json::from_slice(&json.unwrap()).unwrap();
         for field in ["/until", "/says/next", "/says/ends_at"] {
             let time = content.pointer_mut(field).unwrap();
@@ -193,7 +193,7 @@ impl IdentityProvider {
         }
         URL_SAFE_NO_PAD.encode(
             keyring
-                .seal_text(&purpose, content.to_string().as_bytes())
+                .encrypt_token(&purpose, content.to_string().as_bytes())
                 .unwrap(),
         )
     }

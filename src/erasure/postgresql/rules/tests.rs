@@ -51,7 +51,7 @@ fn table(oid: u32) -> Table {
     }
 }
 
-fn plan(change: impl FnOnce(&mut Table), rule: TableErasure) -> Result<Vec<Rule>, Failure> {
+fn plan(change: impl FnOnce(&mut Table), rule: TableErasure) -> Result<Vec<Rule>, TargetError> {
     let mut table = table(7);
     change(&mut table);
     let seen = Catalogue {
@@ -62,7 +62,7 @@ fn plan(change: impl FnOnce(&mut Table), rule: TableErasure) -> Result<Vec<Rule>
 }
 
 /// Asserts that the rule is rejected with this reason, and with a message that contains `message`.
-fn refuses(change: impl FnOnce(&mut Table), rule: TableErasure, reason: Reason, words: &str) {
+fn refuses(change: impl FnOnce(&mut Table), rule: TableErasure, reason: FailureReason, words: &str) {
     let failure = plan(change, rule).unwrap_err();
     assert_eq!(failure.reason, reason, "{failure}");
     assert!(failure.detail.contains(words), "{failure}");
@@ -70,7 +70,7 @@ fn refuses(change: impl FnOnce(&mut Table), rule: TableErasure, reason: Reason, 
 
 #[test]
 fn what_cant_be_erased_from_is_said() {
-    let (plain, refused) = (|| rule("a", "id", &[]), Reason::Refused);
+    let (plain, refused) = (|| rule("a", "id", &[]), FailureReason::Refused);
     refuses(|t| t.kind = "v".into(), plain(), refused, "is a view");
     refuses(|t| t.kind = "f".into(), plain(), refused, "foreign table");
     refuses(|t| t.kind = "S".into(), plain(), refused, "is not a table");
@@ -86,11 +86,11 @@ fn what_cant_be_erased_from_is_said() {
     refuses(
         |_| {},
         rule("a", "ID", &[]),
-        Reason::Missing,
+        FailureReason::Missing,
         "no column ID",
     );
     let long = rule(&"a".repeat(64), "id", &[]);
-    refuses(|_| {}, long, Reason::Missing, "no table");
+    refuses(|_| {}, long, FailureReason::Missing, "no table");
     let everybody = TableErasure {
         table: "a".into(),
         ..TableErasure::default()
@@ -98,7 +98,7 @@ fn what_cant_be_erased_from_is_said() {
     refuses(|_| {}, everybody, refused, "every row would match");
     assert!(plan(|t| t.may_delete = false, rule("a", "id", &["name"])).is_ok());
     let failure = understand(&[rule("s.a", "id", &[])], &Catalogue::default()).unwrap_err();
-    assert_eq!(failure.reason, Reason::Missing);
+    assert_eq!(failure.reason, FailureReason::Missing);
     assert!(
         failure.detail.contains("no table a in schema s:"),
         "{failure}"
@@ -116,7 +116,7 @@ fn what_may_not_be_null_is_written_over() {
     refuses(
         must,
         cleared.clone(),
-        Reason::Refused,
+        FailureReason::Refused,
         "a.name is NOT NULL and cannot be cleared: set a replacement value in clearWith",
     );
     let with = |column: &str, text: &str| TableErasure {
@@ -129,7 +129,7 @@ fn what_may_not_be_null_is_written_over() {
     refuses(
         must,
         with("name", "erased-{random}"),
-        Reason::Refused,
+        FailureReason::Refused,
         "has 23 characters, but the column allows 10",
     );
     assert!(plan(|_| {}, with("id", "0")).is_ok());
@@ -137,7 +137,7 @@ fn what_may_not_be_null_is_written_over() {
         refuses(
             |_| {},
             with(column, text),
-            Reason::Refused,
+            FailureReason::Refused,
             "the clearWith value is not supported for a.",
         );
     }
@@ -173,13 +173,13 @@ fn a_number_is_compared_by_its_value() {
     refuses(
         |_| {},
         folded,
-        Reason::Refused,
+        FailureReason::Refused,
         "a.id is of type int8, whose values are already compared regardless of formatting",
     );
 }
 
 /// Resolves the rules against tables with the OIDs 1, 2, … in rule order, and these keys.
-fn plan_all(rules: &[TableErasure], keys: &[Key]) -> Result<Vec<Rule>, Failure> {
+fn plan_all(rules: &[TableErasure], keys: &[Key]) -> Result<Vec<Rule>, TargetError> {
     let tables = (0..rules.len()).map(|n| (n, table(u32::try_from(n).unwrap() + 1)));
     let seen = Catalogue {
         tables: tables.collect(),

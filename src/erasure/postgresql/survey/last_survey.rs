@@ -14,7 +14,7 @@ use super::seen::Alike;
 use crate::connector::{Answer, Presence};
 use crate::postgresql::fault::{self, Fault};
 use crate::postgresql::{PostgreSql, Source};
-use domicile_ledger::failure::Failure;
+use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::Finding;
 
 /// The evidence key for tables that are too large to be rewritten after an erasure.
@@ -101,9 +101,9 @@ impl PostgreSql {
     /// does. PostgreSQL names the object only in its message text, which may quote personal data.
     pub async fn explain<T>(
         &self,
-        mut answer: Result<Answer<T>, Failure>,
-    ) -> Result<Answer<T>, Failure> {
-        let failures: Vec<&mut Failure> = match &mut answer {
+        mut answer: Result<Answer<T>, TargetError>,
+    ) -> Result<Answer<T>, TargetError> {
+        let failures: Vec<&mut TargetError> = match &mut answer {
             Ok(answers) => answers
                 .iter_mut()
                 .filter_map(|a| a.as_mut().err())
@@ -125,8 +125,8 @@ impl PostgreSql {
     /// that no rule lists, and the free space of a store's large tables.
     pub async fn tell_exceptions(
         &self,
-        answer: Result<Answer<Presence>, Failure>,
-    ) -> Result<Answer<Presence>, Failure> {
+        answer: Result<Answer<Presence>, TargetError>,
+    ) -> Result<Answer<Presence>, TargetError> {
         let mut answer = answer?;
         let mut exceptions = Vec::new();
         match self.surveyed(SHOWS).await {
@@ -155,12 +155,12 @@ impl PostgreSql {
     }
 
     /// Runs a coverage scan and returns its findings, most severe first.
-    pub async fn survey(&self) -> Result<Vec<Finding>, Failure> {
+    pub async fn survey(&self) -> Result<Vec<Finding>, TargetError> {
         let mut failed = self.surveyed.surveying.lock().await;
         self.survey_alone(&mut failed).await
     }
 
-    async fn survey_alone(&self, failed: &mut Option<Instant>) -> Result<Vec<Finding>, Failure> {
+    async fn survey_alone(&self, failed: &mut Option<Instant>) -> Result<Vec<Finding>, TargetError> {
         // Set in advance, so that a canceled scan also counts as failed.
         *failed = Some(Instant::now());
         let connection = self.connect("domicile-rights-surveyor").await?;

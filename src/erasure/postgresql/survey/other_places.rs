@@ -10,7 +10,7 @@ use super::seen::{Namesake, TablesSeen};
 use crate::kinds::{kind_column, plain};
 use crate::legacy_text;
 use domicile_api::rights_targets::TableErasure;
-use domicile_ledger::model::Weight;
+use domicile_ledger::model::Severity;
 
 /// A table with fewer columns may have the same columns as another by coincidence.
 const COLUMNS_OF_A_TWIN: i64 = 3;
@@ -34,7 +34,7 @@ pub fn check(seen: &TablesSeen, rules: &[TableErasure], reach: &Reach<'_>, said:
     }
     for view in seen.listed.iter().filter(|l| l.kind == "m") {
         said.say(
-            Weight::Advice,
+            Severity::Advice,
             "materialized views that have a rule",
             format!(
                 "if a data subject appears in materialized view {}, their erasure is not completed until the view is refreshed: refresh \
@@ -134,7 +134,7 @@ fn copies(seen: &TablesSeen, rules: &[TableErasure], reach: &Reach<'_>, said: &m
     }
     if seen.alike.hasty {
         said.say(
-            Weight::Advice,
+            Severity::Advice,
             "searches",
             "the search for copies of the tables in the rules timed out, because the database has too many tables: check for copies \
              manually"
@@ -240,7 +240,7 @@ fn server(seen: &TablesSeen, said: &mut Said) {
     }
     if has("pg_stat_statements") {
         said.say(
-            Weight::Advice,
+            Severity::Advice,
             "extensions",
             "extension pg_stat_statements may store the values in some statements, which may include personal data: run SELECT \
              pg_stat_statements_reset() regularly"

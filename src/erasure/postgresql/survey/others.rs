@@ -6,7 +6,7 @@ use super::seen::{Column, TablesSeen, Unseen};
 use crate::along::either_end;
 use crate::kinds::{kind_column, unsaid};
 use domicile_api::rights_targets::TableErasure;
-use domicile_ledger::model::Weight;
+use domicile_ledger::model::Severity;
 
 /// Adds the findings about the rules' scope to `report`.
 pub fn check(seen: &TablesSeen, rules: &[TableErasure], said: &mut Said) {
@@ -25,7 +25,7 @@ pub fn check(seen: &TablesSeen, rules: &[TableErasure], said: &mut Said) {
     }
     for Unseen { table, column } in &seen.unseen {
         said.say(
-            Weight::Advice,
+            Severity::Advice,
             "kind filters (`only`) that match no row",
             format!(
                 "according to the table statistics, no row of {table} has the {column} value in the rule's `only` filter, so the rule \
@@ -35,7 +35,7 @@ pub fn check(seen: &TablesSeen, rules: &[TableErasure], said: &mut Said) {
     }
     for words in either_end(rules) {
         said.say(
-            Weight::Advice,
+            Severity::Advice,
             "tables with other data subjects' rows",
             words,
         );

@@ -9,7 +9,7 @@ use super::seen::Listed;
 use crate::legacy_text;
 use crate::tenants::TenantSchemas;
 use domicile_api::rights_targets::TableErasure;
-use domicile_ledger::model::{Finding, Weight};
+use domicile_ledger::model::{Finding, Severity};
 
 /// The maximum number of listed findings of one kind; the rest are only counted. Workers store the
 /// findings in the ledger every minute.
@@ -87,7 +87,7 @@ impl<'a> Reach<'a> {
 #[derive(Default)]
 pub struct Said {
     /// The findings by severity and kind.
-    all: BTreeMap<(Weight, &'static str), Vec<Finding>>,
+    all: BTreeMap<(Severity, &'static str), Vec<Finding>>,
     /// The objects that have already been reported as omissions.
     left_out: HashSet<String>,
     /// The objects for which any finding blocks erasures, including a finding that was dropped as a duplicate.
@@ -107,7 +107,7 @@ impl Said {
     }
 
     /// Adds a finding that is not about a named object.
-    pub fn say(&mut self, weight: Weight, kind: &'static str, detail: String) {
+    pub fn say(&mut self, weight: Severity, kind: &'static str, detail: String) {
         self.add(kind, Finding::new(weight, detail));
     }
 
@@ -124,7 +124,7 @@ impl Said {
         if finding.blocks_erasure {
             self.blocking.extend(finding.about.clone());
         }
-        let of_kind = self.all.entry((finding.weight, kind)).or_default();
+        let of_kind = self.all.entry((finding.severity, kind)).or_default();
         let is_new = match &finding.about {
             Some(object) => self.left_out.insert(object.clone()),
             None => !of_kind.contains(&finding),
@@ -140,8 +140,8 @@ impl Said {
     /// `object`, `legacy` (see [`legacy_text`]) and `kind`, which names the summary of too many
     /// omissions, are frozen: `spec.acceptedOmissions` can refer to each of them.
     pub fn leave_out(&mut self, kind: &'static str, object: &str, detail: String, legacy: String) {
-        let finding = Finding::new(Weight::LeavesOut, detail).about(object);
-        self.add(kind, finding.legacy_detail(legacy));
+        let finding = Finding::new(Severity::Omission, detail).with_object(object);
+        self.add(kind, finding.with_legacy_detail(legacy));
     }
 
     /// Builds the report, summarizing the findings of each kind that exceed the limit.
@@ -156,11 +156,11 @@ impl Said {
                     .as_ref()
                     .is_some_and(|object| self.blocking.contains(object));
             }
-            if weight == Weight::Fails {
+            if weight == Severity::Blocking {
                 let details = of_kind.iter().map(|finding| finding.detail.clone());
                 fails.insert(kind, details.collect());
             }
-            if weight == Weight::LeavesOut {
+            if weight == Severity::Omission {
                 // Earlier releases listed fewer omissions, and users accepted the rest under the name of their summary.
                 for finding in of_kind.iter_mut().skip(legacy_text::MAX_LISTED_PER_KIND) {
                     finding.legacy_detail = Some(format!("more {kind}"));
@@ -176,14 +176,14 @@ impl Said {
                 let detail = format!("{more} more findings are not listed (category: {kind})");
                 let rest = Finding::new(weight, detail);
                 findings.push(match weight {
-                    Weight::LeavesOut => Finding {
+                    Severity::Omission => Finding {
                         blocks_erasure,
                         deferrable,
                         ..rest
-                            .about(format!("more {kind}"))
-                            .legacy_detail(legacy_text::overflow(kind, total))
+                            .with_object(format!("more {kind}"))
+                            .with_legacy_detail(legacy_text::overflow(kind, total))
                     },
-                    Weight::Fails | Weight::Advice => rest,
+                    Severity::Blocking | Severity::Advice => rest,
                 });
             }
         }

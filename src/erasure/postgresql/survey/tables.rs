@@ -10,7 +10,7 @@ use crate::rule_graph::{
     can_find_by, clears_only_matched_columns, columns_to_clear, matches_column,
 };
 use domicile_api::rights_targets::TableErasure;
-use domicile_ledger::model::Weight;
+use domicile_ledger::model::Severity;
 
 /// Tables with fewer rows are cheap to scan and need no index.
 pub const MANY_ROWS: f64 = 10_000.0;
@@ -29,7 +29,7 @@ pub fn check(seen: &TablesSeen, reach: &Reach<'_>, said: &mut Said) {
         }
         if !key.indexed && key.rows >= MANY_ROWS {
             said.say(
-                Weight::Advice,
+                Severity::Advice,
                 "foreign keys without an index",
                 format!(
                     "for each row deleted from {}, PostgreSQL scans all of {}, which has no index on {} (foreign key {}): create an \
@@ -51,7 +51,7 @@ pub fn check(seen: &TablesSeen, reach: &Reach<'_>, said: &mut Said) {
             _ => continue,
         };
         said.say(
-            Weight::Fails,
+            Severity::Blocking,
             kinds::RULES,
             format!(
                 "erasures from {} fail because the table has rewrite rule {} {event}: replace the rewrite rule with a trigger",
@@ -124,7 +124,7 @@ fn unlisted_child(key: &Key, reach: &Reach<'_>, said: &mut Said) {
             ),
         ),
         _ => said.say(
-            Weight::Fails,
+            Severity::Blocking,
             "foreign keys",
             format!(
                 "foreign key {name} blocks the erasure from {parent_name} of data subjects who have rows in {child_name}: {}",
@@ -158,7 +158,7 @@ fn listed_child(key: &Key, reach: &Reach<'_>, said: &mut Said) {
     match key.action.as_str() {
         "n" | "d" => {}
         "c" => said.say(
-            Weight::Advice,
+            Severity::Advice,
             "tables whose rows are not kept",
             format!(
                 "the rules only clear columns of {child_name}, but its rows are deleted with those of {parent_name}, because foreign key \
@@ -166,7 +166,7 @@ fn listed_child(key: &Key, reach: &Reach<'_>, said: &mut Said) {
             ),
         ),
         _ if holds => said.say(
-            Weight::Fails,
+            Severity::Blocking,
             "foreign keys",
             format!(
                 "foreign key {name} blocks deletions from {parent_name}, because the rules keep the referencing rows of {child_name}: \
@@ -218,9 +218,9 @@ fn others_child(key: &Key, reach: &Reach<'_>, said: &mut Said) {
     // Earlier releases did not report a key of which a rule matches a part, and an upgrade must not make a working target unready.
     let is_partly_matched = key.columns.iter().any(|c| is_matched(c, key, reach));
     let severity = if is_partly_matched {
-        Weight::Advice
+        Severity::Advice
     } else {
-        Weight::Fails
+        Severity::Blocking
     };
     let (child, parent) = (&key.child_name, &key.parent_name);
     let columns = key.columns.join(", ");
@@ -254,7 +254,7 @@ fn columns(seen: &TablesSeen, reach: &Reach<'_>, said: &mut Said) {
         };
         if reach.clearing(column.table).any(becomes_null) {
             said.say(
-                Weight::Fails,
+                Severity::Blocking,
                 kinds::NEVER_NULL,
                 format!(
                     "{}.{} does not allow NULL, because of its type or a constraint: set a replacement value for it in clearWith",
@@ -275,7 +275,7 @@ fn columns(seen: &TablesSeen, reach: &Reach<'_>, said: &mut Said) {
         let clashes = |rule: &TableErasure| unique.columns.iter().all(|c| is_same(rule, c));
         if !unique.columns.is_empty() && reach.clearing(unique.table).any(clashes) {
             said.say(
-                Weight::Fails,
+                Severity::Blocking,
                 "unique columns",
                 format!(
                     "only the first erasure from {} can succeed, because every cleared row gets the same value in {}, which must be \
@@ -300,7 +300,7 @@ fn published(seen: &TablesSeen, reach: &Reach<'_>, said: &mut Said) {
         };
         let table = &published.table_name;
         said.say(
-            Weight::Fails,
+            Severity::Blocking,
             kinds::PUBLISHED,
             format!(
                 "PostgreSQL cannot {what} rows of {table}, which is in publication {} and has no replica identity: add a primary key, \

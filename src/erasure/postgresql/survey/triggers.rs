@@ -9,7 +9,7 @@ use super::source::{Doing, Function, Use, mentions, uses};
 use crate::legacy_text;
 use crate::postgresql::finding_kinds as kinds;
 use crate::postgresql::statements::quote;
-use domicile_ledger::model::Weight;
+use domicile_ledger::model::Severity;
 
 /// The trigger function of the `lo` extension, which removes the large object that a column refers
 /// to.
@@ -37,7 +37,7 @@ pub fn check(seen: &TablesSeen, reach: &Reach<'_>, said: &mut Said) {
         let (name, table) = (&trigger.name, &trigger.table_name);
         if fires && function.name == LARGE_OBJECTS && !function.definer {
             said.say(
-                Weight::Fails,
+                Severity::Blocking,
                 kinds::TRIGGERS,
                 format!(
                     "trigger {name} on {table} removes large objects, which only their owner can do: run {}",
@@ -92,7 +92,7 @@ fn needs(trigger: &Trigger, used: &Use<'_>, said: &mut Said) {
     let (verb, other) = (used.doing.verb(), &used.table.full_name);
     if !used.in_path && used.doing != Doing::Select {
         said.say(
-            Weight::Fails,
+            Severity::Blocking,
             kinds::TRIGGERS,
             format!(
                 "trigger {name} on {table} {verb} {other}, which is not in the search_path of the worker's role: run ALTER FUNCTION {} \
@@ -104,7 +104,7 @@ fn needs(trigger: &Trigger, used: &Use<'_>, said: &mut Said) {
     }
     if used.as_worker && !used.doing.is_allowed(used.table) {
         said.say(
-            Weight::Fails,
+            Severity::Blocking,
             kinds::TRIGGERS,
             format!(
                 "trigger {name} on {table} {verb} {other}, but the worker's role lacks the privilege to do so: run {}",

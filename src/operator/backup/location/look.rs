@@ -12,7 +12,7 @@ use domicile_api::{BackupLocation, Region};
 use domicile_backup::bucket::BackupBucket;
 use domicile_backup::place::BackupDestination;
 use domicile_backup::whereabouts::{self, BucketInspection};
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::workflow_file::ObjectStore;
 use kube::ResourceExt;
 
@@ -40,10 +40,10 @@ pub enum ProbeResult {
     /// A configuration problem prevented the probe.
     Skipped(Problem),
     /// The object store did not respond, or rejected the request.
-    Failed(Failure),
+    Failed(TargetError),
     /// The bucket reported its configuration. Also holds the write test's error, if the test
     /// failed.
-    Completed(BucketInspection, Option<Failure>),
+    Completed(BucketInspection, Option<TargetError>),
 }
 
 impl ProbeRequest {
@@ -167,7 +167,7 @@ pub async fn probe_bucket(request: &ProbeRequest, changed: bool) -> ProbeResult 
                 "timed out after {}s waiting for the object store to respond",
                 PROBE_TIMEOUT.as_secs()
             );
-            ProbeResult::Failed(Failure::new(Reason::Timeout, message))
+            ProbeResult::Failed(TargetError::new(FailureReason::Timeout, message))
         }
     }
 }
@@ -187,7 +187,7 @@ pub async fn accepts_credentials(request: &ProbeRequest) -> bool {
 }
 
 /// Writes a test object, checks that it is listed, and deletes it.
-async fn test_write_access(bucket: &BackupBucket, uid: &str) -> Result<(), Failure> {
+async fn test_write_access(bucket: &BackupBucket, uid: &str) -> Result<(), TargetError> {
     let name = format!("{TEST_OBJECT_PREFIX}{uid}");
     let content =
         "Domicile writes this object periodically to check that it can store backups here.\n";
@@ -196,7 +196,7 @@ async fn test_write_access(bucket: &BackupBucket, uid: &str) -> Result<(), Failu
     if listed.iter().all(|object| object.name != name) {
         let message = "the operator wrote a test object, but the next listing of the bucket did not include it; backups require an \
             object store with consistent listings";
-        return Err(Failure::new(Reason::Protocol, message));
+        return Err(TargetError::new(FailureReason::Protocol, message));
     }
     // Object Lock may delay the deletion. The location's status reports the lock.
     bucket.delete(&[name]).await?;

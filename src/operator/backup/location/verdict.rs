@@ -7,7 +7,7 @@ use domicile_api::backup_location::BucketSeen;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::{BackupLocation, Region};
 use domicile_backup::whereabouts::{BucketLocationError, BucketInspection, check_location};
-use domicile_ledger::failure::Reason;
+use domicile_ledger::failure::FailureReason;
 
 use super::look::ProbeResult;
 use crate::common::progress::Progress;
@@ -72,8 +72,8 @@ pub fn assess_location(location: &BackupLocation, region: Option<&Region>, resul
 /// The progress, reason and message of a location that is not ready.
 type NotReady = (Progress, &'static str, String);
 
-fn classify_bucket_failure(location: &BackupLocation, failure: &domicile_ledger::failure::Failure) -> NotReady {
-    let is_transient = matches!(failure.reason, Reason::Unreachable | Reason::Timeout);
+fn classify_bucket_failure(location: &BackupLocation, failure: &domicile_ledger::failure::TargetError) -> NotReady {
+    let is_transient = matches!(failure.reason, FailureReason::Unreachable | FailureReason::Timeout);
     let progress = if is_transient {
         Progress::Reconciling
     } else {
@@ -84,16 +84,16 @@ fn classify_bucket_failure(location: &BackupLocation, failure: &domicile_ledger:
 }
 
 /// Returns a message suffix that points to the setting most likely to have caused the failure.
-fn config_hint(location: &BackupLocation, reason: Reason) -> String {
+fn config_hint(location: &BackupLocation, reason: FailureReason) -> String {
     let Some(s3) = &location.spec.s3 else {
         return String::new();
     };
     match reason {
-        Reason::Credentials => {
+        FailureReason::Credentials => {
             let id = &s3.access_key_id_from.secret_key_ref;
             format!(" (the access key is read from Secret {})", id.name)
         }
-        Reason::Unreachable | Reason::Timeout => match &s3.endpoint {
+        FailureReason::Unreachable | FailureReason::Timeout => match &s3.endpoint {
             Some(endpoint) => format!(" (spec.s3.endpoint is {endpoint})"),
             None => String::new(),
         },
@@ -154,7 +154,7 @@ mod tests {
     use super::*;
     use crate::common::policy_use::Problem;
     use domicile_api::backup_location::BackupLocationStatus;
-    use domicile_ledger::failure::Failure;
+    use domicile_ledger::failure::TargetError;
     use serde_json::json;
 
     fn location() -> BackupLocation {
@@ -202,10 +202,10 @@ mod tests {
         let mut with_endpoint = location();
         with_endpoint.spec.s3.as_mut().unwrap().endpoint = Some("https://o.example".into());
         for (reason, expected) in [
-            (Reason::Credentials, "Secret s3"),
-            (Reason::Unreachable, "https://o.example"),
+            (FailureReason::Credentials, "Secret s3"),
+            (FailureReason::Unreachable, "https://o.example"),
         ] {
-            let draft = assess_location(&with_endpoint, None, ProbeResult::Failed(Failure::new(reason, "why")));
+            let draft = assess_location(&with_endpoint, None, ProbeResult::Failed(TargetError::new(reason, "why")));
             let ready = draft.conditions.iter().find(|v| v.kind == conditions::READY);
             let message = &ready.unwrap().message;
             assert!(
@@ -218,14 +218,14 @@ mod tests {
     #[test]
     fn ready_requires_usable_bucket_in_declared_region() {
         let unprobed = location();
-        let unreachable = || ProbeResult::Failed(Failure::new(Reason::Unreachable, "away"));
+        let unreachable = || ProbeResult::Failed(TargetError::new(FailureReason::Unreachable, "away"));
         let skipped = |reason| {
             ProbeResult::Skipped(Problem {
                 reason,
                 message: "m".into(),
             })
         };
-        let denied = Failure::new(Reason::Refused, "no");
+        let denied = TargetError::new(FailureReason::Refused, "no");
         for (result, expected) in [
             (
                 ProbeResult::Completed(bucket_in("us-west-2"), None),

@@ -16,7 +16,7 @@ use domicile_backup::extent::WalSummary;
 use domicile_backup::layout::{self, BACKUP_METADATA_FILE, LINEAGE_FILE, LineageMetadata, base_backup_dir};
 use domicile_backup::place::BackupDestination;
 use domicile_backup::retention::PrunePlan;
-use domicile_ledger::failure::{Failure, Reason};
+use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::workflow_file::ObjectStore;
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
@@ -53,15 +53,15 @@ pub struct BackupCatalog {
     manifests: BTreeMap<String, BaseBackup>,
 }
 
-fn corrupt_object_error(name: &str) -> Failure {
+fn corrupt_object_error(name: &str) -> TargetError {
     let message = format!(
         "failed to parse object {name} in the bucket; restore the object from a copy of the bucket, or delete the folder that contains \
          it"
     );
-    Failure::new(Reason::Protocol, message)
+    TargetError::new(FailureReason::Protocol, message)
 }
 
-async fn read_json<T: DeserializeOwned>(bucket: &BackupBucket, name: &str) -> Result<Option<T>, Failure> {
+async fn read_json<T: DeserializeOwned>(bucket: &BackupBucket, name: &str) -> Result<Option<T>, TargetError> {
     let Some(bytes) = bucket.get(name, MAX_METADATA_BYTES).await? else {
         return Ok(None);
     };
@@ -93,7 +93,7 @@ impl BackupCatalog {
         params: &InventoryParams<'_>,
         backup_completed: bool,
         now: Timestamp,
-    ) -> Result<bool, Failure> {
+    ) -> Result<bool, TargetError> {
         let due = |at: Option<Instant>, after| at.is_none_or(|at| at.elapsed() >= after);
         let list_inputs = Some((params.keys.clone(), params.forget));
         let mut full_list = backup_completed || self.listed_with != list_inputs || due(self.last_full_list, self.relist_interval());
@@ -120,7 +120,7 @@ impl BackupCatalog {
         }
     }
 
-    async fn list_all(&mut self, bucket: &BackupBucket, params: &InventoryParams<'_>, now: Timestamp) -> Result<(), Failure> {
+    async fn list_all(&mut self, bucket: &BackupBucket, params: &InventoryParams<'_>, now: Timestamp) -> Result<(), TargetError> {
         let (mut lineages, mut keys) = (BTreeMap::<String, LineageSummary>::new(), BTreeSet::new());
         let mut manifests = BTreeMap::new();
         let mut pages = bucket.list_pages("", "");
@@ -171,7 +171,7 @@ impl BackupCatalog {
     }
 
     /// Returns the WAL segment size of a lineage, or 0 if its metadata object is missing.
-    async fn segment_bytes(&mut self, bucket: &BackupBucket, folder: &str) -> Result<u64, Failure> {
+    async fn segment_bytes(&mut self, bucket: &BackupBucket, folder: &str) -> Result<u64, TargetError> {
         if let Some(cached) = self.segment_sizes.get(folder) {
             return Ok(*cached);
         }
@@ -185,7 +185,7 @@ impl BackupCatalog {
 
     /// Lists the WAL objects that were added since the last listing. Returns whether a full listing
     /// is needed.
-    async fn poll_new_wal(&mut self, bucket: &BackupBucket) -> Result<bool, Failure> {
+    async fn poll_new_wal(&mut self, bucket: &BackupBucket) -> Result<bool, TargetError> {
         let tail = self.inventory.as_mut().and_then(|c| c.wal_end.as_mut());
         let Some(tail) = tail else {
             return Ok(true);
@@ -221,7 +221,7 @@ impl BackupCatalog {
     /// later.
     ///
     /// On error, some objects may already have been deleted.
-    pub async fn delete_expired(&mut self, bucket: &BackupBucket) -> Result<usize, Failure> {
+    pub async fn delete_expired(&mut self, bucket: &BackupBucket) -> Result<usize, TargetError> {
         let expired = self.inventory.as_mut().map(|c| mem::take(&mut c.expired));
         let expired = expired.unwrap_or_default();
         // Delete the manifests first, so that a backup never appears complete while chunks are
@@ -246,7 +246,7 @@ impl BackupCatalog {
 }
 
 /// Deletes the expired objects of one lineage.
-async fn prune_lineage(bucket: &BackupBucket, lineage_dir: &str, expired: &ExpiredObjects) -> Result<usize, Failure> {
+async fn prune_lineage(bucket: &BackupBucket, lineage_dir: &str, expired: &ExpiredObjects) -> Result<usize, TargetError> {
     let (mut count, mut pages) = (0, bucket.list_pages(lineage_dir, ""));
     // Delete the lineage metadata last, because it is needed to interpret the other objects.
     let mut metadata_object = None;
@@ -284,7 +284,7 @@ pub async fn base_backup_progress(
     uid: &str,
     requested: &WantedBackup,
     late: bool,
-) -> Result<BaseBackupProgress, Failure> {
+) -> Result<BaseBackupProgress, TargetError> {
     let folders = bucket.list_dirs("").await?;
     let own_lineages = folders.iter().filter_map(|folder| {
         let term = layout::parse_lineage_term(folder, Some(uid))?;

@@ -60,7 +60,7 @@ use domicile_api::{PrivacyDataStore, labels, names};
 use domicile_backup::bucket::BackupBucket;
 use domicile_backup::place::{RECIPIENTS_FILE, format_recipients};
 use domicile_backup::retention;
-use domicile_ledger::failure::Failure;
+use domicile_ledger::failure::TargetError;
 use domicile_rules::schedule::longest_pause;
 use keys::{BackupKeys, PrivateKeys};
 use report::BackupStatusFields;
@@ -344,8 +344,8 @@ async fn reconcile_enabled_backups(
             "timed out after {}s listing the backups in the bucket",
             BUCKET_TIMEOUT.as_secs()
         );
-        Err(Failure::new(
-            domicile_ledger::failure::Reason::Timeout,
+        Err(TargetError::new(
+            domicile_ledger::failure::FailureReason::Timeout,
             message,
         ))
     });
@@ -482,7 +482,7 @@ async fn refresh_catalog(
     params: &InventoryParams<'_>,
     status: &BackupStatus,
     now: Timestamp,
-) -> Result<RefreshResult, Failure> {
+) -> Result<RefreshResult, TargetError> {
     let bucket = BackupBucket::open(&target.folder, &target.credentials.access)?;
     let progress = match &status.wanted {
         Some(requested) => {

@@ -13,7 +13,7 @@ use domicile_rules::scaling::{Doubt, Reading};
 
 /// Queries and listens to one workflow's ledger.
 #[derive(Default)]
-pub struct LedgerClient(demand::Asker);
+pub struct LedgerClient(demand::DemandClient);
 
 impl LedgerClient {
     /// Reads the current backlog, connecting first if necessary.
@@ -31,12 +31,12 @@ impl LedgerClient {
     /// Returns the duration of the last query, excluding the time to connect.
     #[must_use]
     pub fn last_latency(&self) -> Duration {
-        self.0.took
+        self.0.last_latency
     }
 
     /// Waits until a request has been submitted since the last notification, or the connection has
     /// closed. Never completes without a connection.
     pub async fn wait_for_notification(&self) {
-        self.0.called().await;
+        self.0.notified().await;
     }
 }

@@ -38,7 +38,7 @@ use crate::geography::ReferenceCaches;
 use crate::workflow::workflows::WorkflowControllerState;
 use domicile_api::rights_workflow::Scaling;
 use domicile_api::{RightsWorkflow, labels};
-use domicile_ledger::demand::TOO_SLOW;
+use domicile_ledger::demand::STATEMENT_TIMED_OUT;
 use domicile_rules::scaling::{
     Binding, Doubt, Reading, Reason, ScalingDecision, ScalingMemory, ScalingSettings, StartLag,
     WantedWorkers,
@@ -163,7 +163,7 @@ impl WorkflowScaler {
     fn next_cooldown(&mut self, latency: Duration, error: Option<&Doubt>) -> Duration {
         match error {
             // The primary may return at any moment, so retry quickly, with exponential backoff.
-            Some(Doubt::Unread(cause)) if *cause != TOO_SLOW => {
+            Some(Doubt::Unread(cause)) if *cause != STATEMENT_TIMED_OUT => {
                 let cooldown = MIN_COOLDOWN * 2u32.pow(self.consecutive_failures.min(4));
                 self.consecutive_failures = self.consecutive_failures.saturating_add(1);
                 cooldown

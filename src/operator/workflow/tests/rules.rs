@@ -9,10 +9,10 @@ use super::super::tally::{TargetFailure, LedgerSummary};
 use super::cluster_with_requests;
 use super::world::FakeCluster;
 use domicile_api::conditions::{READY, REVIEWED, RULES_COMPLETE, STALLED, TARGETS_READY, reasons};
-use domicile_ledger::Counts;
-use domicile_ledger::model::{Finding, Weight};
+use domicile_ledger::LedgerCounts;
+use domicile_ledger::model::{Finding, Severity};
 
-fn add_finding(cluster: &mut FakeCluster, target: &str, severity: Weight, detail: &str) {
+fn add_finding(cluster: &mut FakeCluster, target: &str, severity: Severity, detail: &str) {
     let finding = Finding::new(severity, detail);
     cluster.ledger.findings.insert((target.to_owned(), finding));
 }
@@ -33,7 +33,7 @@ const NOT_NULL_FINDING: &str = "invoice.name is NOT NULL: give it a value in cle
 fn reports_broken_rules_before_first_request_until_fixed() {
     let mut cluster = cluster_with_requests(0);
     assert_eq!(settled_condition(&mut cluster, TARGETS_READY).0, "True");
-    add_finding(&mut cluster, "accounts", Weight::Fails, NOT_NULL_FINDING);
+    add_finding(&mut cluster, "accounts", Severity::Blocking, NOT_NULL_FINDING);
     let (status, reason, message) = settled_condition(&mut cluster, TARGETS_READY);
     assert_eq!(
         (status.as_str(), reason.as_str()),
@@ -58,7 +58,7 @@ fn reports_broken_rules_before_first_request_until_fixed() {
     cluster.ledger.findings.clear();
     assert_eq!(settled_condition(&mut cluster, TARGETS_READY).0, "True");
     // Without credentials, the workers' finding would only repeat that they are missing.
-    add_finding(&mut cluster, "sessions", Weight::Fails, "no credentials");
+    add_finding(&mut cluster, "sessions", Severity::Blocking, "no credentials");
     cluster.observed.referenced_secrets.insert("sessions".into(), None);
     let message = settled_condition(&mut cluster, TARGETS_READY).2;
     assert!(!message.contains("no credentials"), "{message}");
@@ -70,7 +70,7 @@ fn omissions_make_rules_incomplete_but_advice_does_not() {
     add_finding(
         &mut cluster,
         "accounts",
-        Weight::Advice,
+        Severity::Advice,
         "customer needs an index",
     );
     let (status, _, message) = settled_condition(&mut cluster, RULES_COMPLETE);
@@ -82,11 +82,11 @@ fn omissions_make_rules_incomplete_but_advice_does_not() {
     add_finding(
         &mut cluster,
         "accounts",
-        Weight::LeavesOut,
+        Severity::Omission,
         "materialized view letters",
     );
     // A finding for a removed target, which the workers clear only later.
-    add_finding(&mut cluster, "former", Weight::LeavesOut, "something");
+    add_finding(&mut cluster, "former", Severity::Omission, "something");
     let (status, reason, message) = settled_condition(&mut cluster, RULES_COMPLETE);
     assert_eq!(
         (status.as_str(), reason.as_str()),
@@ -103,7 +103,7 @@ fn omissions_make_rules_incomplete_but_advice_does_not() {
         add_finding(
             &mut cluster,
             "accounts",
-            Weight::LeavesOut,
+            Severity::Omission,
             &format!("view {n:02}"),
         );
     }
@@ -115,7 +115,7 @@ fn omissions_make_rules_incomplete_but_advice_does_not() {
 #[test]
 fn reports_deferred_finding_without_claiming_that_requests_wait() {
     let mut cluster = cluster_with_requests(0);
-    let finding = Finding::new(Weight::LeavesOut, "its rows remain").about("comments");
+    let finding = Finding::new(Severity::Omission, "its rows remain").with_object("comments");
     cluster
         .ledger
         .findings
@@ -129,7 +129,7 @@ fn reports_deferred_finding_without_claiming_that_requests_wait() {
     add_finding(
         &mut cluster,
         "accounts",
-        Weight::LeavesOut,
+        Severity::Omission,
         "materialized view letters",
     );
     let message = settled_condition(&mut cluster, RULES_COMPLETE).2;
@@ -142,8 +142,8 @@ fn reports_deferred_finding_without_claiming_that_requests_wait() {
 #[test]
 fn honors_accepted_omissions_and_reports_unmatched_ones() {
     let mut cluster = cluster_with_requests(0);
-    let history = Finding::new(Weight::LeavesOut, "trigger note fills it: list it");
-    let history = history.about("audit.orders_history");
+    let history = Finding::new(Severity::Omission, "trigger note fills it: list it");
+    let history = history.with_object("audit.orders_history");
     cluster
         .ledger
         .findings
@@ -175,7 +175,7 @@ fn honors_accepted_omissions_and_reports_unmatched_ones() {
         );
     }
     // An acceptance does not apply to other targets.
-    add_finding(&mut cluster, "sessions", Weight::LeavesOut, &history.detail);
+    add_finding(&mut cluster, "sessions", Severity::Omission, &history.detail);
     assert_eq!(settled_condition(&mut cluster, RULES_COMPLETE).0, "False");
 }
 
@@ -191,7 +191,7 @@ fn acceptance_that_quotes_legacy_text_keeps_rules_complete() {
             "detail": "no rule covers the table", "legacyDetail": LEGACY,
         }],
     });
-    let counts: Counts = serde_json::from_value(counts).unwrap();
+    let counts: LedgerCounts = serde_json::from_value(counts).unwrap();
     cluster.ledger.findings = LedgerSummary::from(&counts).findings;
     let (status, _, message) = settled_condition(&mut cluster, RULES_COMPLETE);
     assert_eq!(status, "False");
@@ -260,7 +260,7 @@ fn emits_warning_event_only_when_reason_first_appears() {
     settled_condition(&mut cluster, READY);
     let before = conditions(&cluster);
     assert!(warning_events(&[], &before).is_empty(), "a healthy workflow emits no warning");
-    add_finding(&mut cluster, "accounts", Weight::Fails, NOT_NULL_FINDING);
+    add_finding(&mut cluster, "accounts", Severity::Blocking, NOT_NULL_FINDING);
     settled_condition(&mut cluster, READY);
     let after = conditions(&cluster);
     let events = warning_events(&before, &after);

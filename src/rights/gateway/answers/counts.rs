@@ -9,8 +9,8 @@ use utoipa::ToSchema;
 
 use super::{Acceptance, HeldUp};
 use crate::gateway::validate::word;
-use domicile_ledger::model::Weight;
-use domicile_ledger::{Counts, EndedCount, KindCount, RequestCount, RuleFinding, StepCount};
+use domicile_ledger::model::Severity;
+use domicile_ledger::{LedgerCounts, ClosedCount, KindCount, RequestCount, RuleFinding, StepCount};
 
 /// Statistics on the workflow's requests.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
@@ -217,15 +217,15 @@ impl TargetTally {
     }
 }
 
-impl From<Counts> for Tally {
-    fn from(c: Counts) -> Self {
+impl From<LedgerCounts> for Tally {
+    fn from(c: LedgerCounts) -> Self {
         Self {
             at: c.at,
             open: c.open(),
             nearest_deadline: c.nearest_deadline(),
             requests: c.requests.into_iter().map(StateTally::from).collect(),
-            others: c.others.into_iter().map(KindTally::from).collect(),
-            ended: c.ended.into_iter().map(EndedTally::from).collect(),
+            others: c.non_erasures.into_iter().map(KindTally::from).collect(),
+            ended: c.recently_closed.into_iter().map(EndedTally::from).collect(),
             targets: c.steps.into_iter().map(TargetTally::from).collect(),
             held: c.held,
             findings: c.findings.into_iter().map(RuleTally::from).collect(),
@@ -257,8 +257,8 @@ impl From<KindCount> for KindTally {
     }
 }
 
-impl From<EndedCount> for EndedTally {
-    fn from(e: EndedCount) -> Self {
+impl From<ClosedCount> for EndedTally {
+    fn from(e: ClosedCount) -> Self {
         Self {
             state: word(e.state),
             count: e.count,
@@ -271,8 +271,8 @@ impl From<RuleFinding> for RuleTally {
         Self {
             target: f.target,
             region: f.region,
-            weight: word(f.finding.weight),
-            about: (f.finding.weight == Weight::LeavesOut).then(|| f.finding.name().to_owned()),
+            weight: word(f.finding.severity),
+            about: (f.finding.severity == Severity::Omission).then(|| f.finding.name().to_owned()),
             detail: f.finding.detail,
             accepted: f.accepted.map(Acceptance::from),
         }
@@ -284,7 +284,7 @@ impl From<StepCount> for TargetTally {
         let held_up = if s.retired {
             Some(HeldUp::retired(&s.target))
         } else {
-            s.held_up.map(HeldUp::from)
+            s.target_failure.map(HeldUp::from)
         };
         Self {
             target: s.target,
@@ -297,7 +297,7 @@ impl From<StepCount> for TargetTally {
             settling: s.settling,
             done: s.done,
             failing: s.failing,
-            raised: s.raised,
+            raised: s.at_risk,
             overdue: s.overdue,
             held_up,
             last_failure: s.last_failure.map(HeldUp::from),

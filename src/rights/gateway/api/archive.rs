@@ -18,8 +18,8 @@ use crate::gateway::limits::Limits;
 use crate::gateway::problem::{Problem, ProblemKind};
 use crate::gateway::sending::send;
 use crate::log_fields::call_is_about;
-use domicile_ledger::Act;
-use domicile_ledger::model::{Kind as Asked, State as Stand};
+use domicile_ledger::RequestAction;
+use domicile_ledger::model::{Kind as Asked, RequestState as Stand};
 use domicile_rules::deadlines::received_on;
 
 /// Maximum number of concurrent archive downloads per gateway. Each takes a blocking thread and a
@@ -58,7 +58,7 @@ pub async fn fetch(
     let id = id_of(&id)?;
     let view = patiently(
         &gateway.settings,
-        |ledger| async move { ledger.read(id).await },
+        |ledger| async move { ledger.get_request(id).await },
     )
     .await?
     .ok_or_else(unknown)?;
@@ -74,13 +74,13 @@ pub async fn fetch(
     let archive = match view.state {
         Stand::Ready => {
             // Write the audit log entry before any data is sent.
-            act(&gateway, id, &caller, &Act::Fetch).await?;
+            act(&gateway, id, &caller, &RequestAction::Fetch).await?;
             patiently(&gateway.settings, |ledger| async move {
-                ledger.archive(id).await
+                ledger.get_archive(id).await
             })
             .await?
         }
-        open if !open.has_ended() => {
+        open if !open.is_terminal() => {
             let why = "the export archive is not ready yet: check the request's progress with GET /v1/requests/{id}";
             return Err(Problem::new(ProblemKind::WrongState, why));
         }
@@ -96,7 +96,7 @@ pub async fn fetch(
     let key = gateway
         .settings
         .keyring()
-        .piece_key(id, archive.key_epoch, &archive.wrapped_key)
+        .chunk_key(id, archive.key_epoch, &archive.wrapped_key)
         .map_err(|why| {
             tracing::error!(error = %why, "failed to open the export archive");
             Problem::new(
@@ -118,7 +118,7 @@ pub async fn fetch(
         let settings = settings.clone();
         async move {
             let fetching = patiently(&settings, |ledger| async move {
-                ledger.pieces(id, lane, first).await
+                ledger.read_chunks(id, lane, first).await
             });
             fetching.await.map_err(|problem| problem.detail)
         }
@@ -136,7 +136,7 @@ pub async fn fetch(
 
 /// Closes the request after the caller has received the archive.
 async fn close(gateway: &Shared, id: Uuid, caller: &Caller) {
-    match act(gateway, id, caller, &Act::Close { outcome: None }).await {
+    match act(gateway, id, caller, &RequestAction::Close { outcome: None }).await {
         Ok(_) => tracing::info!("export archive downloaded"),
         Err(_) => tracing::warn!(
             "failed to close the request after its export archive was downloaded; the request stays in state ready"

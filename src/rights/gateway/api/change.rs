@@ -18,9 +18,9 @@ use crate::gateway::strict_json::Fields;
 use crate::gateway::validate::AHEAD_MAX;
 use crate::log_fields::call_is_about;
 use domicile_ledger::acts::Letter;
-use domicile_ledger::extension::extendable_to;
-use domicile_ledger::model::State as Stand;
-use domicile_ledger::{Act, Changed, RequestView};
+use domicile_ledger::extension::extended_deadline;
+use domicile_ledger::model::RequestState as Stand;
+use domicile_ledger::{RequestAction, ActionOutcome, RequestView};
 
 type Answer = Result<Json<answers::Request>, Problem>;
 
@@ -40,7 +40,7 @@ async fn admitted(
 async fn read(gateway: &Shared, id: Uuid) -> Result<RequestView, Problem> {
     let view = patiently(
         &gateway.settings,
-        |ledger| async move { ledger.read(id).await },
+        |ledger| async move { ledger.get_request(id).await },
     );
     view.await?.ok_or_else(unknown)
 }
@@ -69,7 +69,7 @@ pub async fn withdraw(
     request: HttpRequest,
 ) -> Answer {
     let (caller, id) = admitted(&gateway, &id, request).await?;
-    let changed = act(&gateway, id, &caller, &Act::Withdraw).await?;
+    let changed = act(&gateway, id, &caller, &RequestAction::Withdraw).await?;
     done(
         &gateway,
         id,
@@ -106,8 +106,8 @@ pub async fn approve(
 ) -> Answer {
     let (caller, id) = admitted(&gateway, &id, request).await?;
     caller.authorize_decision()?;
-    let changed = act(&gateway, id, &caller, &Act::Approve).await?;
-    if changed == Changed::Yes {
+    let changed = act(&gateway, id, &caller, &RequestAction::Approve).await?;
+    if changed == ActionOutcome::Applied {
         gateway.settings.wake();
     }
     let too_late =
@@ -139,8 +139,8 @@ pub async fn retry(
     request: HttpRequest,
 ) -> Answer {
     let (caller, id) = admitted(&gateway, &id, request).await?;
-    let changed = act(&gateway, id, &caller, &Act::Retry).await?;
-    if changed == Changed::Yes {
+    let changed = act(&gateway, id, &caller, &RequestAction::Retry).await?;
+    if changed == ActionOutcome::Applied {
         gateway.settings.wake();
     }
     let too_late = "it cannot be retried because it has finished or awaits approval. If it has finished, submit a new request. \
@@ -203,7 +203,7 @@ pub async fn close(
         caller.authorize_delivery()?;
     }
     let outcome = outcome.map(str::to_owned);
-    let changed = act(&gateway, id, &caller, &Act::Close { outcome }).await?;
+    let changed = act(&gateway, id, &caller, &RequestAction::Close { outcome }).await?;
     let left_out = answers::left_out(&view).filter(|_| view.state == Stand::InReview);
     let too_late = match &left_out {
         Some(why) => &why.detail,
@@ -243,7 +243,7 @@ pub async fn supersede(
     request: HttpRequest,
 ) -> Answer {
     let (caller, id) = admitted(&gateway, &id, request).await?;
-    let changed = act(&gateway, id, &caller, &Act::Supersede).await?;
+    let changed = act(&gateway, id, &caller, &RequestAction::Supersede).await?;
     let too_late = "none of its steps is failing because of a missing identifier. Check the steps with GET /v1/requests/{id}";
     done(&gateway, id, changed, too_late).await
 }
@@ -273,11 +273,11 @@ pub async fn responded(
     request: HttpRequest,
 ) -> Answer {
     let (caller, id) = admitted(&gateway, &id, request).await?;
-    let changed = if read(&gateway, id).await?.state.has_ended() {
+    let changed = if read(&gateway, id).await?.state.is_terminal() {
         let letter = Letter::Answer;
-        act(&gateway, id, &caller, &Act::Letter { letter }).await?
+        act(&gateway, id, &caller, &RequestAction::Letter { letter }).await?
     } else {
-        Changed::TooLate
+        ActionOutcome::TooLate
     };
     let still_open = "it is still open. Record the final response after the request has finished (`closedAt` is set)";
     done(&gateway, id, changed, still_open).await
@@ -321,8 +321,8 @@ pub async fn extend(
     call_is_about(id);
     let too_late =
         "it has finished, or its deadline was already extended (only one extension is allowed)";
-    if view.state.has_ended() {
-        return done(&gateway, id, Changed::TooLate, too_late).await;
+    if view.state.is_terminal() {
+        return done(&gateway, id, ActionOutcome::TooLate, too_late).await;
     }
     let to = match view.extended_to {
         // Already extended. The ledger distinguishes a retry of the same call from a second
@@ -331,7 +331,7 @@ pub async fn extend(
         None => extended(&view, notice, Timestamp::now())?,
     };
     let reason = reason.to_owned();
-    let changed = act(&gateway, id, &caller, &Act::Extend { to, reason }).await?;
+    let changed = act(&gateway, id, &caller, &RequestAction::Extend { to, reason }).await?;
     done(&gateway, id, changed, too_late).await
 }
 
@@ -380,25 +380,25 @@ fn extended(view: &RequestView, notice: Timestamp, now: Timestamp) -> Result<Tim
     } else {
         notice
     };
-    extendable_to(view, told, now).map_err(|why| Problem::new(ProblemKind::NoExtension, why))
+    extended_deadline(view, told, now).map_err(|why| Problem::new(ProblemKind::NoExtension, why))
 }
 
 /// Converts the outcome of an action to a response: the current request on success, and a problem
 /// otherwise. `conflict_detail` explains why the request's state does not allow the action.
-pub(super) async fn done(gateway: &Shared, id: Uuid, changed: Changed, too_late: &str) -> Answer {
-    if changed != Changed::Unknown {
+pub(super) async fn done(gateway: &Shared, id: Uuid, changed: ActionOutcome, too_late: &str) -> Answer {
+    if changed != ActionOutcome::NotFound {
         call_is_about(id);
     }
     match changed {
-        Changed::Unknown => Err(unknown()),
-        Changed::Own => Err(Problem::new(
+        ActionOutcome::NotFound => Err(unknown()),
+        ActionOutcome::SelfApprovalDenied => Err(Problem::new(
             ProblemKind::WrongState,
             "the request was not changed: you submitted it, so another user must approve it",
         )),
-        Changed::TooLate => Err(Problem::new(
+        ActionOutcome::TooLate => Err(Problem::new(
             ProblemKind::WrongState,
             format!("the request was not changed: {too_late}"),
         )),
-        Changed::Yes | Changed::Already => Ok(Json(read(gateway, id).await?.into())),
+        ActionOutcome::Applied | ActionOutcome::AlreadyApplied => Ok(Json(read(gateway, id).await?.into())),
     }
 }

@@ -21,7 +21,7 @@ use crate::gateway::validate::{self, Sent};
 use crate::log_fields::call_is_about;
 use domicile_ledger::sealing::Keyring;
 use domicile_ledger::workflow_file::Workflow;
-use domicile_ledger::{Filed, SealedFiling};
+use domicile_ledger::{SubmitResult, EncryptedSubmission};
 
 /// Maximum number of requests in a bulk submission.
 pub const BULK_MAX: usize = 1000;
@@ -46,7 +46,7 @@ fn prepare(
     let key = key.map(|key| idempotency_key(&caller.name, key));
     let mut it = preparation::prepare(body, sent, key, workflow, keyring)?;
     let second_person = caller.staff.is_some()
-        && workflow.requires_second_person(it.filing.kind, &it.filing.regimes);
+        && workflow.requires_two_person_approval(it.filing.kind, &it.filing.regimes);
     let self_approvable = it.filing.needs_approval && !second_person;
     // Set after the content hash is computed: a retry must still match if the rule or the caller's role changed in between.
     it.filing.needs_approval |= second_person;
@@ -65,8 +65,8 @@ async fn submit(
     gateway: &Shared,
     caller: &Caller,
     requests: &[&Counted],
-) -> Result<Vec<Filed>, Problem> {
-    let sealed: Vec<SealedFiling> = requests.iter().map(|r| r.it.sealed.clone()).collect();
+) -> Result<Vec<SubmitResult>, Problem> {
+    let sealed: Vec<EncryptedSubmission> = requests.iter().map(|r| r.it.sealed.clone()).collect();
     if caller.staff.is_none() {
         let until = Instant::now() + LEDGER;
         return Ok(gateway.group_commit.file_together(sealed, until).await?);
@@ -77,7 +77,7 @@ async fn submit(
     let (sealed, targets, self_approvable) = (&sealed, &workflow.targets, &self_approvable);
     let filed = patiently(&gateway.settings, |ledger| async move {
         ledger
-            .file_audited(sealed, targets, &caller.name, self_approvable)
+            .submit_audited(sealed, targets, &caller.name, self_approvable)
             .await
     })
     .await?;
@@ -151,15 +151,15 @@ pub async fn one(State(gateway): State<Shared>, request: HttpRequest) -> Result<
     let (metrics, labels, id) = (&gateway.metrics, &prepared.labels, filing.id);
     let filed = filed.inspect_err(|_| metrics.filed(labels, FilingOutcome::Unavailable))?;
     match filed {
-        Filed::Conflict(_) => {
+        SubmitResult::Conflict(_) => {
             metrics.filed(labels, FilingOutcome::Conflict);
             Err(key_reused())
         }
-        Filed::Same(first) if first != id => {
+        SubmitResult::Duplicate(first) if first != id => {
             call_is_about(first);
             metrics.filed(labels, FilingOutcome::Repeated);
             let view = patiently(&gateway.settings, |ledger| async move {
-                ledger.read(first).await
+                ledger.get_request(first).await
             })
             .await?
             .ok_or_else(super::unknown)?;
@@ -167,7 +167,7 @@ pub async fn one(State(gateway): State<Shared>, request: HttpRequest) -> Result<
         }
         // A duplicate with its own ID is also new: an earlier attempt committed, but its response
         // was lost.
-        Filed::New | Filed::Same(_) => {
+        SubmitResult::Created | SubmitResult::Duplicate(_) => {
             // Only the debug-level completion line uses the span field, and there may be thousands
             // of submissions per second.
             if tracing::enabled!(tracing::Level::DEBUG) {
@@ -326,7 +326,7 @@ fn parts_of(item: Value, n: usize) -> Result<(Value, Option<String>), Problem> {
 /// of `prepared`, in the same order.
 fn result(
     prepared: Vec<Result<Counted, Problem>>,
-    filed: Vec<Filed>,
+    filed: Vec<SubmitResult>,
     gateway: &super::Gateway,
     began: Instant,
 ) -> BulkResult {
@@ -354,7 +354,7 @@ fn result(
                 refused(problem)
             }
             Ok(p) => match filed.next() {
-                Some(Filed::Same(first)) if first != p.it.filing.id => {
+                Some(SubmitResult::Duplicate(first)) if first != p.it.filing.id => {
                     all.repeated += 1;
                     gateway.metrics.filed(&p.labels, FilingOutcome::Repeated);
                     ItemResult {
@@ -365,7 +365,7 @@ fn result(
                         problem: None,
                     }
                 }
-                Some(Filed::New | Filed::Same(_)) => {
+                Some(SubmitResult::Created | SubmitResult::Duplicate(_)) => {
                     all.accepted += 1;
                     gateway.metrics.filed(&p.labels, FilingOutcome::Accepted);
                     gateway.metrics.accepted_after(took);
@@ -377,7 +377,7 @@ fn result(
                         problem: None,
                     }
                 }
-                Some(Filed::Conflict(_)) => {
+                Some(SubmitResult::Conflict(_)) => {
                     all.refused += 1;
                     gateway.metrics.filed(&p.labels, FilingOutcome::Conflict);
                     refused(key_reused())

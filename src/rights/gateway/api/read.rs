@@ -19,7 +19,7 @@ use crate::gateway::backlog;
 use crate::gateway::limits::Limits;
 use crate::gateway::problem::{Problem, ProblemKind};
 use crate::log_fields::call_is_about;
-use domicile_ledger::model::State as Stand;
+use domicile_ledger::model::RequestState as Stand;
 use domicile_ledger::{Cursor, ListFilter};
 
 /// How long request counts are cached. Counting a million requests is expensive.
@@ -56,7 +56,7 @@ pub async fn one(
     let id = id_of(&id)?;
     let view = patiently(
         &gateway.settings,
-        |ledger| async move { ledger.read(id).await },
+        |ledger| async move { ledger.get_request(id).await },
     )
     .await?;
     let view = view.ok_or_else(unknown)?;
@@ -103,7 +103,7 @@ pub async fn list(
     let wanted = wanted(pairs.0)?;
     let listed = patiently(&gateway.settings, |ledger| async move {
         ledger
-            .list(&wanted.filter, wanted.after, wanted.limit)
+            .list_requests(&wanted.filter, wanted.after, wanted.limit)
             .await
     })
     .await?;
@@ -215,7 +215,7 @@ fn wanted(pairs: Vec<(String, String)>) -> Result<Wanted, Problem> {
             return Err(malformed("a query parameter appears more than once"));
         }
     }
-    let ended = wanted.filter.state.is_some_and(Stand::has_ended);
+    let ended = wanted.filter.state.is_some_and(Stand::is_terminal);
     if ended && wanted.filter.due_before.is_some() {
         return Err(malformed(
             "the due-before parameter applies only to unfinished requests: omit it, or filter by an unfinished state",

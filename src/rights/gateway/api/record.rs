@@ -39,7 +39,7 @@ pub async fn fetch(
         async move {
             let fetching = patiently(
                 &settings,
-                |ledger| async move { ledger.record(after).await },
+                |ledger| async move { ledger.read_audit_log(after).await },
             );
             fetching.await
         }

@@ -13,8 +13,8 @@ use crate::gateway::limits::SINGLE;
 use crate::gateway::problem::{Fault, Problem, ProblemKind};
 use crate::gateway::strict_json::Fields;
 use crate::gateway::validate::parse_word;
-use domicile_ledger::Act;
-use domicile_ledger::acts::{Refusal, RefusalReason, is_section};
+use domicile_ledger::RequestAction;
+use domicile_ledger::acts::{Refusal, RefusalReason, is_legal_citation};
 
 /// Refuse a request.
 ///
@@ -52,7 +52,7 @@ pub async fn refuse(
     let id = id_of(&id)?;
     let (body, _room) = gateway.limits.json(request, SINGLE).await?;
     let refusal = refusal(body)?;
-    let changed = act(&gateway, id, &caller, &Act::Refuse(refusal)).await?;
+    let changed = act(&gateway, id, &caller, &RequestAction::Refuse(refusal)).await?;
     let too_late = "it has already finished, or erasure has started and cannot be undone";
     done(&gateway, id, changed, too_late).await
 }
@@ -75,7 +75,7 @@ fn refusal(body: Value) -> Result<Refusal, Problem> {
         (Some(_), Some(reason)) if reason != RefusalReason::Exempt => {
             Some("section is allowed only when the reason is exempt: omit the field")
         }
-        (Some(section), _) if !is_section(section) => Some(
+        (Some(section), _) if !is_legal_citation(section) => Some(
             "section must be a legal citation of at most 40 characters, such as Civ. Code 1798.105(d)(8). Free text is rejected \
              because it could contain personal data",
         ),

@@ -77,7 +77,7 @@ pub async fn retire(
     let (began, mut requests) = (Instant::now(), 0);
     loop {
         let ended = patiently(&gateway.settings, |ledger| async move {
-            ledger.retire(name, reason, who).await
+            ledger.retire_target(name, reason, who).await
         })
         .await?;
         let Some(ended) = ended else {

@@ -171,11 +171,11 @@ impl<'a> Reader<'a> {
             if let Some(frame) = self.frames.next_frame()? {
                 return Ok(Some(frame));
             }
-            if self.number == self.part.pieces {
+            if self.number == self.part.chunk_count {
                 let whole = self.frames.is_whole();
                 return if whole { Ok(None) } else { Err(malformed()) };
             }
-            let piece = self.pieces.piece(self.part.lane, self.number)?;
+            let piece = self.pieces.piece(self.part.queue, self.number)?;
             self.frames.add(&piece);
             self.number += 1;
         }

@@ -43,8 +43,8 @@ fn archive(targets: &[(&str, Vec<Frame>)]) -> (Contents, Kept) {
         let pieces: Vec<Vec<u8>> = stream.chunks(700).map(<[u8]>::to_vec).collect();
         parts.push(ArchivePart {
             target: (*target).to_owned(),
-            lane: -lane,
-            pieces: i32::try_from(pieces.len()).unwrap(),
+            queue: -lane,
+            chunk_count: i32::try_from(pieces.len()).unwrap(),
             exported_at: at("2027-01-02T10:00:00Z"),
             evidence: Evidence::default(),
         });
@@ -181,8 +181,8 @@ fn a_long_table_is_several_pages() {
 fn what_is_cut_off_is_no_archive() {
     let frames = vec![collection("a"), record(&json!({"x": "y".repeat(2_000)}))];
     let (mut contents, mut kept) = archive(&[("a", frames)]);
-    contents.parts[0].pieces -= 1;
+    contents.parts[0].chunk_count -= 1;
     assert!(write(Vec::new(), &contents, &mut kept).is_err());
-    contents.parts[0].pieces += 2;
+    contents.parts[0].chunk_count += 2;
     assert!(write(Vec::new(), &contents, &mut kept).is_err());
 }

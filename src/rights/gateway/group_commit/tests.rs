@@ -11,26 +11,26 @@ use uuid::Uuid;
 use domicile_api::rights_workflow::Regime;
 use domicile_ledger::model::{Channel, Kind};
 
-fn sealed(n: u128) -> SealedFiling {
-    SealedFiling {
+fn sealed(n: u128) -> EncryptedSubmission {
+    EncryptedSubmission {
         id: Uuid::from_u128(n),
         kind: Kind::Deletion,
         regimes: vec![Regime::EuGdpr],
         channel: Channel::Api,
         received_at: Timestamp::UNIX_EPOCH,
         needs_approval: false,
-        reviewed: true,
+        review_if_no_match: true,
         acknowledge_by: None,
         answer_by: Timestamp::UNIX_EPOCH,
-        subject: [0; 32],
-        idempotency: None,
-        content: [0; 32],
+        subject_hash: [0; 32],
+        idempotency_hash: None,
+        content_hash: [0; 32],
         key_epoch: jiff::civil::date(2026, 1, 1),
         wrapped_key: Vec::new(),
-        sealed: Vec::new(),
+        ciphertext: Vec::new(),
         message: None,
         hashes: Vec::new(),
-        mentions: Vec::new(),
+        search_hashes: Vec::new(),
     }
 }
 
@@ -61,18 +61,18 @@ struct Fake {
 impl FilingLedger for Fake {
     fn file<'a>(
         &'a self,
-        sealed: &'a [SealedFiling],
-    ) -> BoxFuture<'a, Result<Vec<Filed>, LedgerError>> {
+        sealed: &'a [EncryptedSubmission],
+    ) -> BoxFuture<'a, Result<Vec<SubmitResult>, LedgerError>> {
         async move {
             sleep(Duration::from_millis(5)).await;
             self.sizes.lock().unwrap().push(sealed.len());
             if sealed.iter().any(|s| Some(s.id) == self.poison) {
-                return Err(LedgerError::Refused("23514".into()));
+                return Err(LedgerError::Rejected("23514".into()));
             }
             let does = self.next.lock().unwrap().pop().unwrap_or(Does::Commits);
             match does {
                 Does::Away => return Err(LedgerError::Unavailable("away")),
-                Does::Full => return Err(LedgerError::Full("its disk is full")),
+                Does::Full => return Err(LedgerError::ResourceExhausted("its disk is full")),
                 Does::Hangs => sleep(Duration::from_secs(2)).await,
                 Does::Commits | Does::CommitsUnheard => {}
             }
@@ -82,7 +82,7 @@ impl FilingLedger for Fake {
                 .map(|s| {
                     let there = rows.contains_key(&s.id);
                     rows.entry(s.id).or_insert(1);
-                    if there { Filed::Same(s.id) } else { Filed::New }
+                    if there { SubmitResult::Duplicate(s.id) } else { SubmitResult::Created }
                 })
                 .collect();
             match does {
@@ -112,7 +112,7 @@ async fn what_comes_together_goes_together() {
         async move { group_commit.file(sealed(n), until()).await }
     });
     for filed in futures::future::join_all(all).await {
-        assert_eq!(filed, Ok(Filed::New));
+        assert_eq!(filed, Ok(SubmitResult::Created));
     }
     assert_eq!(fake.rows.lock().unwrap().len(), 1000);
     let sizes = fake.sizes.lock().unwrap().clone();
@@ -130,7 +130,7 @@ async fn what_comes_during_a_commit_goes_in_the_next() {
             let began = Instant::now();
             assert_eq!(
                 group_commit.file(sealed(n.into()), until()).await,
-                Ok(Filed::New)
+                Ok(SubmitResult::Created)
             );
             began.elapsed()
         }
@@ -157,9 +157,9 @@ async fn one_that_hangs_holds_up_nobody_for_long() {
         async move { group_commit.file(sealed(1), until()).await }
     });
     sleep(Duration::from_millis(6)).await;
-    assert_eq!(group_commit.file(sealed(2), until()).await, Ok(Filed::New));
+    assert_eq!(group_commit.file(sealed(2), until()).await, Ok(SubmitResult::Created));
     assert!(began.elapsed() < 3 * TURN, "{:?}", began.elapsed());
-    assert_eq!(first.await.unwrap(), Ok(Filed::New));
+    assert_eq!(first.await.unwrap(), Ok(SubmitResult::Created));
 }
 
 #[tokio::test(start_paused = true)]
@@ -169,7 +169,7 @@ async fn a_commit_that_nobody_heard_of_is_found_again() {
     *fake.next.lock().unwrap() = vec![Does::Commits, Does::Away, Does::CommitsUnheard];
     let (fake, group_commit, _tasks) = start(fake, 10);
     let filed = group_commit.file(sealed(7), until()).await;
-    assert_eq!(filed, Ok(Filed::Same(Uuid::from_u128(7))));
+    assert_eq!(filed, Ok(SubmitResult::Duplicate(Uuid::from_u128(7))));
     assert_eq!(fake.rows.lock().unwrap().len(), 1);
 }
 
@@ -213,7 +213,7 @@ async fn one_that_the_ledger_refuses_keeps_out_none_of_the_others() {
         let wanted = if n == 3 {
             Err(FilingTrouble::Refused)
         } else {
-            Ok(Filed::New)
+            Ok(SubmitResult::Created)
         };
         assert_eq!(filed, wanted, "{n}");
     }
@@ -269,9 +269,9 @@ async fn nobody_is_told_what_is_not_so() {
         for (id, answer) in futures::future::join_all(all).await {
             let there = fake.rows.lock().unwrap().contains_key(&id);
             match answer {
-                Ok(Filed::New) => assert!(there, "seed {seed}"),
-                Ok(Filed::Same(own)) => assert!(there && own == id, "seed {seed}"),
-                Ok(Filed::Conflict(_)) => panic!("seed {seed}"),
+                Ok(SubmitResult::Created) => assert!(there, "seed {seed}"),
+                Ok(SubmitResult::Duplicate(own)) => assert!(there && own == id, "seed {seed}"),
+                Ok(SubmitResult::Conflict(_)) => panic!("seed {seed}"),
                 Err(FilingTrouble::Busy | FilingTrouble::Refused) => assert!(!there, "seed {seed}"),
                 Err(FilingTrouble::Away | FilingTrouble::Full(_)) => {}
             }

@@ -23,7 +23,7 @@ fn now() -> Timestamp {
     "2026-03-01T12:00:00Z".parse().unwrap()
 }
 
-fn of(body: Value) -> Result<Filing, Vec<Fault>> {
+fn of(body: Value) -> Result<Submission, Vec<Fault>> {
     check(body, Sent::Alone, &workflow(), now(), Uuid::nil())
 }
 
@@ -215,7 +215,7 @@ fn who_comes_on_a_list_is_reviewed_as_lists_are() {
             json!({"kind": "deletion", "identifiers": {"customerId": 1}, "channel": channel});
         check(body, sent, &workflow(), now(), Uuid::nil())
             .unwrap()
-            .reviewed
+            .review_if_no_match
     };
     for channel in ["api", "operator", "agent"] {
         assert!(looked_at(channel, Sent::Alone), "{channel}");

@@ -57,9 +57,9 @@ impl Fake {
         }
     }
 
-    fn trouble(&self, subjects: &[Subject<'_>]) -> Result<(), Failure> {
+    fn trouble(&self, subjects: &[Subject<'_>]) -> Result<(), TargetError> {
         if subjects.iter().any(|s| self.poison.contains(id(s))) {
-            return Err(Failure::new(Reason::Timeout, "too much"));
+            return Err(TargetError::new(FailureReason::Timeout, "too much"));
         }
         Ok(())
     }
@@ -69,7 +69,7 @@ impl Connector for Fake {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Answer<Evidence>, Failure>> {
+    ) -> BoxFuture<'a, Result<Answer<Evidence>, TargetError>> {
         async move {
             if self.hangs {
                 std::future::pending::<()>().await;
@@ -77,16 +77,16 @@ impl Connector for Fake {
             self.erased.lock().unwrap().push(ids(subjects));
             self.trouble(subjects)?;
             if self.tires && self.erased.lock().unwrap().len() > 1 {
-                return Err(Failure::new(Reason::Timeout, "too much"));
+                return Err(TargetError::new(FailureReason::Timeout, "too much"));
             }
             let mut answer: Answer<Evidence> = subjects
                 .iter()
                 .map(|subject| {
                     if self.locked.contains(id(subject)) {
-                        return Err(Failure::new(Reason::Locked, "somebody has it"));
+                        return Err(TargetError::new(FailureReason::Locked, "somebody has it"));
                     }
                     if self.nameless.contains(id(subject)) {
-                        return Err(Failure::new(Reason::Identifier, "who?"));
+                        return Err(TargetError::new(FailureReason::Identifier, "who?"));
                     }
                     let mut refilled = self.refilled.lock().unwrap();
                     match refilled.get_mut(id(subject)).filter(|n| **n > 0) {
@@ -103,8 +103,8 @@ impl Connector for Fake {
                 answer.pop();
             }
             if self.unheard {
-                let lost = Failure::new(Reason::Unreachable, "the connection broke");
-                return Err(lost.perhaps_done());
+                let lost = TargetError::new(FailureReason::Unreachable, "the connection broke");
+                return Err(lost.mark_maybe_applied());
             }
             Ok(answer)
         }
@@ -115,7 +115,7 @@ impl Connector for Fake {
         &'a self,
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
-    ) -> BoxFuture<'a, Result<Answer<Presence>, Failure>> {
+    ) -> BoxFuture<'a, Result<Answer<Presence>, TargetError>> {
         async move {
             assert_eq!(subjects.len(), erased.len());
             if self.hangs_later {
@@ -123,10 +123,10 @@ impl Connector for Fake {
             }
             self.probed.lock().unwrap().push(ids(subjects));
             if self.restarted && self.erased.lock().unwrap().is_empty() {
-                return Err(Failure::new(Reason::Protocol, "another process"));
+                return Err(TargetError::new(FailureReason::Protocol, "another process"));
             }
             if self.unread {
-                return Err(Failure::new(Reason::Refused, "no privilege"));
+                return Err(TargetError::new(FailureReason::Refused, "no privilege"));
             }
             let there = self.there.lock().unwrap();
             let presence = |subject| {
@@ -148,7 +148,7 @@ impl Connector for Fake {
         &'a self,
         _: Subject<'a>,
         _: &'a mut dyn ExportWriter,
-    ) -> BoxFuture<'a, Result<Evidence, Failure>> {
+    ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
         unreachable!("these tests never export")
     }
 
@@ -212,7 +212,7 @@ fn gone(seen: &ProbeResult) -> bool {
 }
 
 /// Returns the reason of each step that failed individually.
-fn failed(run: &Run) -> Vec<Option<Reason>> {
+fn failed(run: &Run) -> Vec<Option<FailureReason>> {
     let reason = |seen: &ProbeResult| match seen {
         ProbeResult::Failed(why) => Some(why.reason),
         _ => None,
@@ -245,7 +245,7 @@ async fn what_comes_back_twice_is_a_failure_of_that_person_alone() {
     let fake = Fake::of(&["a", "b"]);
     fake.refilled.lock().unwrap().insert("a".to_owned(), 2);
     let run = run(&fake, &[person("a"), person("b")]).await;
-    assert_eq!(failed(&run), [Some(Reason::StillThere), None]);
+    assert_eq!(failed(&run), [Some(FailureReason::StillThere), None]);
     assert!(gone(&run.outcome.seen[1]));
     assert_eq!(run.outcome.finding, Some(TargetHealth::Works));
     assert_eq!(run.resurrections, 2);
@@ -256,7 +256,7 @@ async fn a_connector_that_says_yes_and_does_nothing_ends_no_step() {
     let mut fake = Fake::of(&["a"]);
     fake.lies = true;
     let run = run(&fake, &[person("a")]).await;
-    assert_eq!(failed(&run), [Some(Reason::StillThere)]);
+    assert_eq!(failed(&run), [Some(FailureReason::StillThere)]);
     assert_ne!(run.outcome.finding, Some(TargetHealth::Works));
 }
 
@@ -282,7 +282,7 @@ async fn what_was_erased_and_could_not_be_read_back_is_remembered() {
     let mut fake = Fake::of(&["a", "b"]);
     fake.unread = true;
     let run_of = run(&fake, &[person("a")]).await;
-    let unread = Failure::new(Reason::Refused, "no privilege");
+    let unread = TargetError::new(FailureReason::Refused, "no privilege");
     assert_eq!(run_of.outcome.seen, [ProbeResult::Failed(unread)]);
     assert_eq!(run_of.outcome.unproven, [vec![Evidence::default()]]);
     fake.unread = false;
@@ -329,11 +329,11 @@ async fn a_poison_holds_up_nobody() {
             // The result carries the connector's own error message.
             "17" => assert_eq!(
                 *seen,
-                ProbeResult::Failed(Failure::new(Reason::Timeout, "too much"))
+                ProbeResult::Failed(TargetError::new(FailureReason::Timeout, "too much"))
             ),
             "18" => assert_eq!(
                 *seen,
-                ProbeResult::Failed(Failure::new(Reason::Locked, "somebody has it"))
+                ProbeResult::Failed(TargetError::new(FailureReason::Locked, "somebody has it"))
             ),
             _ => assert!(gone(seen), "{name}: {seen:?}"),
         }
@@ -350,7 +350,7 @@ async fn where_each_fails_by_itself_the_target_does() {
     fake.locked = ["a", "b"].map(str::to_owned).into();
     fake.nameless = ["c".to_owned()].into();
     let people = ["a", "b", "c"].map(person);
-    let locked = || Failure::new(Reason::Locked, "somebody has it");
+    let locked = || TargetError::new(FailureReason::Locked, "somebody has it");
     for (worked, expected) in [
         (true, ProbeResult::Failed(locked())),
         (false, ProbeResult::Tried(locked())),
@@ -360,7 +360,7 @@ async fn where_each_fails_by_itself_the_target_does() {
         assert_eq!(run.outcome.seen[..2], [expected.clone(), expected]);
         assert_eq!(
             failed(&run)[2],
-            Some(Reason::Identifier),
+            Some(FailureReason::Identifier),
             "a missing identifier is the request's fault"
         );
     }
@@ -371,7 +371,7 @@ async fn a_request_without_an_identifier_says_nothing_of_the_target() {
     let mut fake = Fake::of(&["a"]);
     fake.nameless = ["a".to_owned()].into();
     let run = run(&fake, &[person("a")]).await;
-    assert_eq!(failed(&run), [Some(Reason::Identifier)]);
+    assert_eq!(failed(&run), [Some(FailureReason::Identifier)]);
     assert_eq!(run.outcome.finding, Some(TargetHealth::Unknown));
 }
 
@@ -398,7 +398,7 @@ async fn fewer_answers_than_people_are_no_answer() {
     );
     assert_eq!(run.outcome.finding, Some(TargetHealth::Fails));
     let reason = run.outcome.failure.map(|f| f.reason);
-    assert_eq!(reason, Some(Reason::Protocol));
+    assert_eq!(reason, Some(FailureReason::Protocol));
 }
 
 #[tokio::test]
@@ -481,7 +481,7 @@ async fn one_that_fails_alone_counts_only_while_the_target_works() {
     fake.poison.insert("a".to_owned());
     let lease = Lease::new(Moment::now());
     let run = run_under(&lease, &fake, &[person("a")], false).await;
-    let slow = Failure::new(Reason::Timeout, "too much");
+    let slow = TargetError::new(FailureReason::Timeout, "too much");
     assert_eq!(run.outcome.seen, [ProbeResult::Tried(slow.clone())]);
     let run = run_under(&lease, &fake, &[person("a")], true).await;
     assert_eq!(run.outcome.seen, [ProbeResult::Failed(slow)]);

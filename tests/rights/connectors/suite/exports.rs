@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use domicile::connectors::{Connector, ExportWriter, Failure, Reason, Subject};
+use domicile::connectors::{Connector, ExportWriter, TargetError, FailureReason, Subject};
 use domicile::ledger::model::{Evidence, Identifiers};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -28,7 +28,7 @@ struct Taker {
 }
 
 impl Taker {
-    fn take(&mut self) -> Result<&mut Vec<Piece>, Failure> {
+    fn take(&mut self) -> Result<&mut Vec<Piece>, TargetError> {
         self.calls += 1;
         if self.calls > self.most {
             return Err(no_room());
@@ -37,8 +37,8 @@ impl Taker {
     }
 }
 
-fn no_room() -> Failure {
-    Failure::new(Reason::Unreachable, "the archive has no room")
+fn no_room() -> TargetError {
+    TargetError::new(FailureReason::Unreachable, "the archive has no room")
 }
 
 impl ExportWriter for Taker {
@@ -46,21 +46,21 @@ impl ExportWriter for Taker {
         &'a mut self,
         collection: &'a str,
         record: &'a Value,
-    ) -> BoxFuture<'a, Result<(), Failure>> {
+    ) -> BoxFuture<'a, Result<(), TargetError>> {
         let taken = self
             .take()
             .map(|all| all.push(Piece::Record(collection.into(), record.clone())));
         async { taken }.boxed()
     }
 
-    fn file<'a>(&'a mut self, name: &'a str) -> BoxFuture<'a, Result<(), Failure>> {
+    fn file<'a>(&'a mut self, name: &'a str) -> BoxFuture<'a, Result<(), TargetError>> {
         let taken = self
             .take()
             .map(|all| all.push(Piece::File(name.into(), Vec::new())));
         async { taken }.boxed()
     }
 
-    fn bytes<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), Failure>> {
+    fn bytes<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), TargetError>> {
         let taken = self.take().map(|all| match all.last_mut() {
             Some(Piece::File(_, all)) => all.extend(bytes),
             other => panic!("bytes without a file, after {other:?}"),
@@ -75,7 +75,7 @@ pub async fn export(
     c: &dyn Connector,
     person: &Identifiers,
     most: usize,
-) -> (Result<Evidence, Failure>, Vec<Piece>) {
+) -> (Result<Evidence, TargetError>, Vec<Piece>) {
     let mut taker = Taker {
         pieces: Vec::new(),
         calls: 0,
@@ -129,7 +129,7 @@ pub async fn an_export_has_everything_and_nobody_elses<W: World>() {
     assert_eq!(pieces, []);
     let nameless = identifiers(&[("somethingElse", CANARY)]);
     let (answer, pieces) = export(&*c, &nameless, usize::MAX).await;
-    assert_eq!(answer.unwrap_err().reason, Reason::Identifier);
+    assert_eq!(answer.unwrap_err().reason, FailureReason::Identifier);
     assert_eq!(pieces, []);
 }
 
@@ -155,7 +155,7 @@ pub async fn an_export_that_cant_go_on_ends<W: World>() {
     let reason = export(&*c, &one, usize::MAX).await.0.unwrap_err().reason;
     let took = begun.elapsed();
     assert!(
-        matches!(reason, Reason::Timeout | Reason::Unreachable),
+        matches!(reason, FailureReason::Timeout | FailureReason::Unreachable),
         "{reason}"
     );
     assert!(took < (LIMITS.connect + LIMITS.answer) * 2, "{took:?}");
@@ -170,13 +170,13 @@ pub async fn an_export_that_cant_go_on_ends<W: World>() {
         .0
         .unwrap_err()
         .reason;
-    assert_eq!(reason, Reason::Credentials);
+    assert_eq!(reason, FailureReason::Credentials);
     world.mend();
     assert_eq!(exported(&*c, &one).await.1.len(), all.len());
     if let Some(name) = world.lose().await {
         let (answer, _) = export(&*c, &one, usize::MAX).await;
         let failure = answer.unwrap_err();
-        assert_eq!(failure.reason, Reason::Missing);
+        assert_eq!(failure.reason, FailureReason::Missing);
         assert!(failure.detail.contains(&name), "{failure}");
     }
 }

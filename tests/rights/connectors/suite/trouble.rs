@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use domicile::connectors::{Answer, Connector, Failure, Presence};
+use domicile::connectors::{Answer, Connector, TargetError, Presence};
 use domicile::ledger::model::{Evidence, Identifiers};
 
 use super::{World, erase, erased, is_absent, person, probe};
@@ -43,7 +43,7 @@ async fn plant<W: World>(world: &W, people: &[Identifiers]) {
 async fn held<W: World>(
     world: &W,
     people: &[Identifiers],
-    said: &Result<Answer<Evidence>, Failure>,
+    said: &Result<Answer<Evidence>, TargetError>,
     when: &str,
 ) {
     for (one, answer) in people.iter().zip(said.iter().flatten()) {

@@ -1,7 +1,7 @@
 //! Conformance tests for `withhold`.
 
-use domicile::connectors::{Limits, Reason};
-use domicile::ledger::model::{Evidence, Weight};
+use domicile::connectors::{Limits, FailureReason};
+use domicile::ledger::model::{Evidence, Severity};
 use domicile::ledger::workflow_file::Target;
 
 use super::{Piece, World, export, exported, person};
@@ -83,11 +83,11 @@ pub async fn withheld_values_are_not_exported<W: World>() {
     let misspelled = connect(&["nowhere.pin"]);
     let (result, pieces) = export(&*misspelled, &person(1), usize::MAX).await;
     let failure = result.unwrap_err();
-    assert_eq!((failure.reason, pieces.len()), (Reason::Missing, 0));
+    assert_eq!((failure.reason, pieces.len()), (FailureReason::Missing, 0));
     assert!(failure.detail.contains("nowhere.pin"), "{failure}");
     let finding = misspelled.check().await.unwrap().remove(0);
     assert_eq!(
-        (finding.weight, finding.detail),
-        (Weight::Fails, failure.detail)
+        (finding.severity, finding.detail),
+        (Severity::Blocking, failure.detail)
     );
 }

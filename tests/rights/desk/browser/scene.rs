@@ -7,9 +7,9 @@ use std::time::Duration;
 use domicile::desk::front::{Names, guarded};
 use domicile::desk::pages;
 use domicile::desk::state::Desk;
-use domicile::ledger::model::{Filing, Identifiers, Kind, Message, Outcome};
+use domicile::ledger::model::{Submission, Identifiers, Kind, SubjectMessage, FinalOutcome};
 use domicile::ledger::workflow_file::Target;
-use domicile::ledger::{Act, How};
+use domicile::ledger::{RequestAction, AttemptResult};
 use domicile::rights::pieces::{self, Tag};
 use domicile::rules::deadlines::clocks;
 use jiff::{Timestamp, ToSpan as _};
@@ -77,7 +77,7 @@ pub const WROTE: &str = "I have moved. My address is:\n4 Main Street";
 /// Submits a request that was received `days` ago.
 async fn file(ledger: &Ledger, kind: Kind, days: i64, needs_approval: bool) -> Uuid {
     let received_at = Timestamp::now().checked_sub((24 * days).hours()).unwrap();
-    let filing = Filing {
+    let filing = Submission {
         kind,
         needs_approval,
         received_at: received_at.round(jiff::Unit::Millisecond).unwrap(),
@@ -85,15 +85,15 @@ async fn file(ledger: &Ledger, kind: Kind, days: i64, needs_approval: bool) -> U
             "email",
             format!("{CANARY}.{}@mail.example", Uuid::now_v7()),
         )]),
-        message: (kind == Kind::Correction).then(|| Message(WROTE.to_owned())),
+        message: (kind == Kind::Correction).then(|| SubjectMessage(WROTE.to_owned())),
         ..filing("nobody@mail.example")
     };
     let clocks = clocks(&filing.regimes, kind, filing.received_at).unwrap();
     let sealed = ledger
         .keyring
-        .seal(&filing, clocks.acknowledge_by, clocks.answer_by)
+        .encrypt_submission(&filing, clocks.acknowledge_by, clocks.answer_by)
         .unwrap();
-    ledger.gateway.file(&[sealed], &systems()).await.unwrap();
+    ledger.gateway.submit(&[sealed], &systems()).await.unwrap();
     filing.id
 }
 
@@ -109,10 +109,10 @@ impl Day {
         let refused = file(ledger, Kind::Correction, 3, false).await;
         ledger
             .gateway
-            .act(
+            .apply_action(
                 refused,
                 "ben",
-                &Act::Close {
+                &RequestAction::Close {
                     outcome: Some("refused".to_owned()),
                 },
             )
@@ -135,7 +135,7 @@ impl Day {
         // One target lacks a required identifier and reports a long error. Another target has
         // completed its step.
         let stuck = file(ledger, Kind::Deletion, 28, false).await;
-        let retry = How::Retry {
+        let retry = AttemptResult::Retry {
             after: Duration::from_secs(4_000),
             reason: "identifier",
             detail: "erase[0].where: customer.id is compared with customerId, which the request doesn't have".to_owned(),
@@ -147,7 +147,7 @@ impl Day {
         });
         let proof = serde_json::from_value(proof).unwrap();
         ledger
-            .end_first("accounts", How::Done(Outcome::Absent, proof))
+            .end_first("accounts", AttemptResult::Done(FinalOutcome::Absent, proof))
             .await;
 
         let unproven = file(ledger, Kind::Deletion, 33, true).await;
@@ -167,7 +167,7 @@ impl Day {
         ));
         let told = ledger
             .worker
-            .tell("newsletter", HERE, down, Duration::from_secs(3_600));
+            .report_target_health("newsletter", HERE, down, Duration::from_secs(3_600));
         told.await.unwrap();
         Self {
             unproven,

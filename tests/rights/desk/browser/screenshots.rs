@@ -9,8 +9,8 @@ use std::time::Duration;
 use domicile::api::names::rights::Role;
 use domicile::api::rights_workflow::Regime;
 use domicile::ledger::acts::{Letter, Refusal, RefusalReason};
-use domicile::ledger::model::{Channel, Evidence, Filing, Identifiers, Kind, Message, Outcome};
-use domicile::ledger::{Act, How};
+use domicile::ledger::model::{Channel, Evidence, Submission, Identifiers, Kind, SubjectMessage, FinalOutcome};
+use domicile::ledger::{RequestAction, AttemptResult};
 use domicile::rules::deadlines::clocks;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
@@ -73,7 +73,7 @@ struct Fixture {
 impl Fixture {
     async fn new() -> Self {
         let ledger = Ledger::named(WORKFLOW).await;
-        ledger.worker.adopt(1, &systems()).await.unwrap();
+        ledger.worker.publish_targets(1, &systems()).await.unwrap();
         ledger.worker.track_responses(1, true).await.unwrap();
         let console = ledger.bed.ledger(WORKFLOW, Role::Desk);
         Self { ledger, console }
@@ -81,7 +81,7 @@ impl Fixture {
 
     /// Submits a request that was received `hours` ago. Deletion and access requests await approval.
     async fn submit(&self, kind: Kind, law: Regime, hours: i64) -> Uuid {
-        let request = Filing {
+        let request = Submission {
             kind,
             regimes: vec![law],
             channel: match hours % 5 {
@@ -95,31 +95,31 @@ impl Fixture {
                 ("email", format!("customer{hours}@mail.example")),
                 ("customerId", (40_000 + hours).to_string()),
             ]),
-            message: (kind == Kind::Correction).then(|| Message(WROTE.to_owned())),
+            message: (kind == Kind::Correction).then(|| SubjectMessage(WROTE.to_owned())),
             ..filing("")
         };
         let due = clocks(&request.regimes, kind, request.received_at).unwrap();
         let keyring = &self.ledger.keyring;
-        let sealed = keyring.seal(&request, due.acknowledge_by, due.answer_by);
+        let sealed = keyring.encrypt_submission(&request, due.acknowledge_by, due.answer_by);
         let (sealed, targets) = ([sealed.unwrap()], systems());
-        let submitted = self.console.file_at_desk(&sealed, &targets, ANALYST);
+        let submitted = self.console.submit_from_desk(&sealed, &targets, ANALYST);
         submitted.await.unwrap();
         request.id
     }
 
-    async fn apply(&self, id: Uuid, user: &str, action: Act) {
-        self.ledger.gateway.act(id, user, &action).await.unwrap();
+    async fn apply(&self, id: Uuid, user: &str, action: RequestAction) {
+        self.ledger.gateway.apply_action(id, user, &action).await.unwrap();
     }
 
     async fn send(&self, id: Uuid, letter: Letter) {
-        self.apply(id, ANALYST, Act::Letter { letter }).await;
+        self.apply(id, ANALYST, RequestAction::Letter { letter }).await;
     }
 
     /// Submits, acknowledges and approves a request. Workers claim the oldest steps first, so finish its steps before the next call.
     async fn start(&self, kind: Kind, law: Regime, hours: i64) -> Uuid {
         let id = self.submit(kind, law, hours).await;
         self.send(id, Letter::Receipt).await;
-        self.apply(id, LEAD, Act::Approve).await;
+        self.apply(id, LEAD, RequestAction::Approve).await;
         id
     }
 
@@ -127,18 +127,18 @@ impl Fixture {
     async fn erase_accounts_and_orders(&self, hours: i64) {
         let read_at = hours_ago(hours - 4);
         let accounts = json!({"rows": {"customer": 1, "address": 2}});
-        let done = How::Done(Outcome::Absent, evidence(&accounts, read_at));
+        let done = AttemptResult::Done(FinalOutcome::Absent, evidence(&accounts, read_at));
         self.ledger.end_first("accounts", done).await;
         let orders = json!({"rows": {"orders": 14, "payment_method": 1}});
         let until = now() + SignedDuration::from_hours(24 * 12);
-        let done = How::Done(Outcome::Bounded { until }, evidence(&orders, read_at));
+        let done = AttemptResult::Done(FinalOutcome::Bounded { until }, evidence(&orders, read_at));
         self.ledger.end_first("orders", done).await;
     }
 
     async fn erase(&self, hours: i64) {
         self.erase_accounts_and_orders(hours).await;
         let proof = evidence(&json!({"documents": 3}), hours_ago(hours - 4));
-        let done = How::Done(Outcome::Absent, proof);
+        let done = AttemptResult::Done(FinalOutcome::Absent, proof);
         self.ledger.end_first("newsletter", done).await;
     }
 
@@ -163,14 +163,14 @@ impl Fixture {
                     },
                     section: exempt.then(|| "Art. 17(3)(b)".to_owned()),
                 };
-                self.apply(id, LEAD, Act::Refuse(refusal)).await;
+                self.apply(id, LEAD, RequestAction::Refuse(refusal)).await;
                 (id, Letter::Refusal)
             }
             2 | 6 | 9 => {
                 let id = self.start(Kind::Access, law, hours).await;
                 self.export().await;
-                self.apply(id, LEAD, Act::Fetch).await;
-                self.apply(id, LEAD, Act::Close { outcome: None }).await;
+                self.apply(id, LEAD, RequestAction::Fetch).await;
+                self.apply(id, LEAD, RequestAction::Close { outcome: None }).await;
                 (id, Letter::Answer)
             }
             slot @ (3 | 7 | 10) => {
@@ -181,7 +181,7 @@ impl Fixture {
                 };
                 let id = self.submit(kind, law, hours).await;
                 let outcome = Some("done".to_owned());
-                self.apply(id, ANALYST, Act::Close { outcome }).await;
+                self.apply(id, ANALYST, RequestAction::Close { outcome }).await;
                 (id, Letter::Answer)
             }
             _ => {
@@ -205,7 +205,7 @@ impl Fixture {
         }
         let [eu, california, uk, virginia] = LAWS;
         let withdrawn = self.submit(Kind::Access, uk, 300).await;
-        self.apply(withdrawn, ANALYST, Act::Withdraw).await;
+        self.apply(withdrawn, ANALYST, RequestAction::Withdraw).await;
         let completed = self.start(Kind::Deletion, virginia, 122).await;
         self.erase(122).await;
 
@@ -218,7 +218,7 @@ impl Fixture {
 
         let blocked = self.start(Kind::Deletion, eu, 795).await;
         self.erase_accounts_and_orders(795).await;
-        let retry = How::Retry {
+        let retry = AttemptResult::Retry {
             after: Duration::from_secs(4_000),
             reason: "identifier",
             detail: "the rule requires the identifier phone, which the request lacks".to_owned(),

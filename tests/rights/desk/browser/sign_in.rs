@@ -10,7 +10,7 @@ use std::sync::Arc;
 use domicile::desk::front::{Names, guarded};
 use domicile::desk::pages;
 use domicile::desk::sign_in::{SignIn, SignInConfig};
-use domicile::ledger::model::{Filing, State};
+use domicile::ledger::model::{Submission, RequestState};
 use domicile::rights::gateway::auth::questions::Subject;
 use serde_json::json;
 use tokio::net::TcpListener;
@@ -62,7 +62,7 @@ async fn forms_survive_re_authentication() {
         };
         let until_shown = async |text: &str| until(text, async || browser.text().await.contains(text)).await;
         let open_new_request = async |subject: &str| {
-            let id = ledger.file(&Filing { needs_approval: true, ..filing(subject) }, &targets).await;
+            let id = ledger.file(&Submission { needs_approval: true, ..filing(subject) }, &targets).await;
             browser.go(&format!("{origin}/requests/{id}")).await;
             until_shown(&id.to_string()).await;
             id
@@ -73,7 +73,7 @@ async fn forms_survive_re_authentication() {
         advance(51).await;
         press(&browser, "Approve").await;
         until_shown("You approved the request").await;
-        assert_eq!(ledger.state(id).await, State::Open);
+        assert_eq!(ledger.state(id).await, RequestState::Open);
         assert_eq!(provider.change(|p| p.authorizations.len()), 2);
 
         // After the expiry, the form is rejected, and is sent again after signing in.
@@ -82,12 +82,12 @@ async fn forms_survive_re_authentication() {
         until_shown("Your session has expired").await;
         press(&browser, "Approve").await;
         until_shown("No changes were made").await;
-        assert_eq!(ledger.state(id).await, State::AwaitingApproval);
+        assert_eq!(ledger.state(id).await, RequestState::AwaitingApproval);
         press(&browser, "Sign in again in a new tab").await;
         until("the new tab has signed in", async || session().await != expired).await;
         browser.reload().await;
         until_shown("You approved the request").await;
-        assert_eq!(ledger.state(id).await, State::Open);
+        assert_eq!(ledger.state(id).await, RequestState::Open);
         browser.close().await;
     })
     .await;

@@ -4,7 +4,7 @@
 //! The journeys run on a wide screen, and on a narrow screen without scripts. They operate a page's
 //! controls only through key presses.
 
-use domicile::ledger::model::State;
+use domicile::ledger::model::RequestState;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use nix::sys::signal::Signal;
@@ -98,7 +98,7 @@ impl Morning {
         }
     }
 
-    async fn state(&self, id: Uuid) -> State {
+    async fn state(&self, id: Uuid) -> RequestState {
         self.office.ledger.state(id).await
     }
 
@@ -114,7 +114,7 @@ impl Morning {
         press(browser, "Approve").await;
         until_says(browser, "you approved the request").await;
         self.look("next").await;
-        assert_eq!(self.state(id).await, State::Open);
+        assert_eq!(self.state(id).await, RequestState::Open);
         let next = self.office.path().await;
         assert!(!next.starts_with(&format!("/requests/{id}")), "{next}");
         assert!(browser.text().await.contains("Awaiting verification"));
@@ -156,7 +156,7 @@ impl Morning {
         self.look("copy").await;
         press(browser, "Mark export as delivered").await;
         until_says(browser, "you closed the request").await;
-        assert_eq!(self.state(id).await, State::Closed);
+        assert_eq!(self.state(id).await, RequestState::Closed);
     }
 
     /// Reads the subject's message, completes the correction, and records the final response.
@@ -169,7 +169,7 @@ impl Morning {
         self.look("correction").await;
         press(browser, "Mark correction as completed").await;
         until_says(browser, "you closed the request").await;
-        assert_eq!(self.state(id).await, State::Closed);
+        assert_eq!(self.state(id).await, RequestState::Closed);
         self.office.go(&format!("/requests/{id}")).await;
         press(browser, "Letters to the data subject").await;
         until_says(browser, "We have corrected your personal data").await;

@@ -8,7 +8,7 @@ use super::super::seen::{
 };
 use super::super::source::{Function, Named};
 use super::*;
-use domicile_ledger::model::{Finding, Weight};
+use domicile_ledger::model::{Finding, Severity};
 
 /// Returns a catalog with only the table `people`, whose OID is 1.
 fn catalog() -> TablesSeen {
@@ -31,7 +31,7 @@ fn omissions(seen: &TablesSeen) -> Vec<Finding> {
         ..TableErasure::default()
     };
     let mut all = findings(seen, &[rule]).findings;
-    all.retain(|finding| finding.weight == Weight::LeavesOut);
+    all.retain(|finding| finding.severity == Severity::Omission);
     all
 }
 
@@ -41,7 +41,7 @@ fn assert_omissions(seen: &TablesSeen, expected: &[(&str, &str)]) {
     let all = omissions(seen);
     assert_eq!(all.len(), expected.len(), "{all:#?}");
     for (name, text) in expected {
-        let matches = |f: &Finding| f.name() == *name && f.is_called(text);
+        let matches = |f: &Finding| f.name() == *name && f.matches_acceptance(text);
         assert!(all.iter().any(matches), "{name}: {text}: {all:#?}");
     }
 }
@@ -108,7 +108,7 @@ fn the_summary_of_too_many_omissions() {
         summary.name(),
         "more tables that lose what leads to a person"
     );
-    assert!(summary.is_called("1505 more tables that lose what leads to a person like these"));
+    assert!(summary.matches_acceptance("1505 more tables that lose what leads to a person like these"));
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn an_accepted_summary_covers_the_omissions_that_it_stood_for() {
     let summary = "more tables that lose what leads to a person";
     let covered = omissions
         .iter()
-        .filter(|finding| finding.is_called(summary));
+        .filter(|finding| finding.matches_acceptance(summary));
     assert_eq!((omissions.len(), covered.count()), (503, 3));
 }
 

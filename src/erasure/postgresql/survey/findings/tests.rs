@@ -4,7 +4,7 @@
 use super::super::report::listing;
 use super::super::seen::{Key, Listed, Unique};
 use super::*;
-use domicile_ledger::model::{Finding, Weight};
+use domicile_ledger::model::{Finding, Severity};
 
 fn rule(table: &str, clear: &[&str], with: &[(&str, &str)]) -> TableErasure {
     let text = |(column, text): &(&str, &str)| ((*column).to_owned(), (*text).to_owned());
@@ -63,7 +63,7 @@ fn of_unique(rule: TableErasure, nulls_too: bool) -> Vec<Finding> {
 fn only_one_person_can_become_the_same_text() {
     let same = rule("people", &["mail"], &[("mail", "erased")]);
     let found = of_unique(same, false);
-    assert_eq!(found[0].weight, Weight::Fails);
+    assert_eq!(found[0].severity, Severity::Blocking);
     assert!(found[0].detail.contains("(index one_each)"), "{found:?}");
     let another = rule("people", &["mail"], &[("mail", "erased-{random}")]);
     assert_eq!(of_unique(another, false), []);
@@ -83,23 +83,23 @@ fn rows_that_are_to_be_kept_must_let_go() {
         };
         let rules = [rule("people", &[], &[]), bills];
         let found = findings(&seen, &rules).findings;
-        found.into_iter().map(|f| f.weight).collect::<Vec<_>>()
+        found.into_iter().map(|f| f.severity).collect::<Vec<_>>()
     };
     let bills = |clear: &[&str]| rule("bills", clear, &[]);
     assert_eq!(
         said(key(2, "bills", "a"), bills(&["name"])),
-        [Weight::Fails]
+        [Severity::Blocking]
     );
     assert_eq!(said(key(2, "bills", "a"), bills(&["name", "person"])), []);
     assert_eq!(said(key(2, "bills", "a"), bills(&[])), []);
     assert_eq!(said(key(2, "bills", "n"), bills(&["name"])), []);
     assert_eq!(
         said(key(2, "bills", "c"), bills(&["name"])),
-        [Weight::Advice]
+        [Severity::Advice]
     );
     let mut slow = key(2, "bills", "c");
     slow.indexed = false;
-    assert_eq!(said(slow, bills(&[])), [Weight::Advice]);
+    assert_eq!(said(slow, bills(&[])), [Severity::Advice]);
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn a_restricting_key_that_only_the_tenant_column_matches_is_advice() {
         ..TablesSeen::default()
     };
     let found = findings(&seen, &[staff]).findings;
-    assert_eq!(found[0].weight, Weight::Advice);
+    assert_eq!(found[0].severity, Severity::Advice);
     assert!(
         found[0].detail.contains("clearColumns: [manager]"),
         "{found:?}"
@@ -184,7 +184,7 @@ fn the_worst_comes_first_and_many_of_a_kind_are_counted() {
     );
     // Each omission has a name under which it can be accepted.
     let found = said(many("n").chain([key(9, "loans", "r")]).collect());
-    assert!(found[0].detail.contains("loans") && found[0].weight == Weight::Fails);
+    assert!(found[0].detail.contains("loans") && found[0].severity == Severity::Blocking);
     let named = found.iter().filter_map(|f| f.about.as_deref());
     let tables: Vec<String> = (0..15).map(|n| format!("t{n}")).collect();
     assert_eq!(named.collect::<Vec<_>>(), tables);
@@ -198,7 +198,7 @@ fn an_omission_blocks_erasures_also_under_the_name_for_all_tenants() {
     let expansion = crate::tenants::expand(&[rule("tenant_*.people", &[], &[])], &schemas.into());
     let omission = |table: &str, blocks_erasure| Finding {
         blocks_erasure,
-        ..Finding::new(Weight::LeavesOut, format!("no rule erases {table}")).about(table)
+        ..Finding::new(Severity::Omission, format!("no rule erases {table}")).with_object(table)
     };
     let seen = TablesSeen {
         tenants: expansion.tenants,
