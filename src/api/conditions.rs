@@ -7,7 +7,7 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
 
-use super::text::cut;
+use super::text::truncate;
 
 /// The object matches its spec (kstatus).
 pub const READY: &str = "Ready";
@@ -310,7 +310,7 @@ impl ConditionDraft {
 }
 
 /// Longer condition messages are truncated to this length.
-const MESSAGE_MAX: usize = 2048;
+const MAX_MESSAGE_BYTES: usize = 2048;
 
 /// Returns the condition list that results from applying `drafts` to `existing`.
 ///
@@ -318,39 +318,39 @@ const MESSAGE_MAX: usize = 2048;
 /// Existing conditions of other types, which other writers set, are kept at the end.
 #[must_use]
 pub fn merge(
-    old: &[Condition],
-    verdicts: &[ConditionDraft],
+    existing: &[Condition],
+    drafts: &[ConditionDraft],
     generation: Option<i64>,
     now: Timestamp,
 ) -> Vec<Condition> {
-    let mut new: Vec<Condition> = verdicts
+    let mut merged: Vec<Condition> = drafts
         .iter()
-        .map(|v| {
-            let status = match v.status {
+        .map(|draft| {
+            let status = match draft.status {
                 Some(true) => "True",
                 Some(false) => "False",
                 None => "Unknown",
             };
-            let since = old
+            let transition_time = existing
                 .iter()
-                .find(|c| c.type_ == v.kind && c.status == status)
+                .find(|c| c.type_ == draft.kind && c.status == status)
                 .map_or_else(|| Time(now), |c| c.last_transition_time.clone());
             Condition {
-                type_: v.kind.to_owned(),
+                type_: draft.kind.to_owned(),
                 status: status.to_owned(),
-                reason: v.reason.to_owned(),
-                message: cut(&v.message, MESSAGE_MAX).to_owned(),
-                last_transition_time: since,
+                reason: draft.reason.to_owned(),
+                message: truncate(&draft.message, MAX_MESSAGE_BYTES).to_owned(),
+                last_transition_time: transition_time,
                 observed_generation: generation,
             }
         })
         .collect();
-    new.extend(
-        old.iter()
-            .filter(|c| verdicts.iter().all(|v| v.kind != c.type_))
+    merged.extend(
+        existing.iter()
+            .filter(|c| drafts.iter().all(|draft| draft.kind != c.type_))
             .cloned(),
     );
-    new
+    merged
 }
 
 /// Returns whether the condition of type `kind` has the status `True`.
@@ -365,50 +365,50 @@ pub fn is_true(conditions: &[Condition], kind: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn at(second: i64) -> Timestamp {
+    fn timestamp(second: i64) -> Timestamp {
         Timestamp::from_second(second).unwrap()
     }
 
     #[test]
-    fn an_unchanged_verdict_gives_identical_bytes_whatever_the_time() {
-        let verdicts = [ConditionDraft::new(READY, false, reasons::STARTING, "x")];
-        let first = merge(&[], &verdicts, Some(1), at(1));
-        assert_eq!(first, merge(&first, &verdicts, Some(1), at(99)));
+    fn merging_unchanged_condition_later_is_a_no_op() {
+        let drafts = [ConditionDraft::new(READY, false, reasons::STARTING, "x")];
+        let first = merge(&[], &drafts, Some(1), timestamp(1));
+        assert_eq!(first, merge(&first, &drafts, Some(1), timestamp(99)));
     }
 
     #[test]
-    fn the_transition_time_moves_with_the_status_only() {
+    fn transition_time_changes_only_with_status() {
         let first = merge(
             &[],
             &[ConditionDraft::new(READY, false, reasons::STARTING, "x")],
             Some(1),
-            at(1),
+            timestamp(1),
         );
-        let reworded = merge(
+        let reason_changed = merge(
             &first,
             &[ConditionDraft::new(READY, false, reasons::DEGRADED, "y")],
             Some(2),
-            at(5),
+            timestamp(5),
         );
-        assert_eq!(reworded[0].last_transition_time, Time(at(1)));
-        let turned = merge(
-            &reworded,
+        assert_eq!(reason_changed[0].last_transition_time, Time(timestamp(1)));
+        let status_changed = merge(
+            &reason_changed,
             &[ConditionDraft::new(READY, true, reasons::AS_SPECIFIED, "z")],
             Some(2),
-            at(9),
+            timestamp(9),
         );
-        assert_eq!(turned[0].last_transition_time, Time(at(9)));
+        assert_eq!(status_changed[0].last_transition_time, Time(timestamp(9)));
     }
 
     #[test]
-    fn a_long_message_is_cut_at_a_character() {
-        let long = "é".repeat(MESSAGE_MAX);
-        let cut = merge(
+    fn truncates_long_message_at_char_boundary() {
+        let long = "é".repeat(MAX_MESSAGE_BYTES);
+        let merged = merge(
             &[],
             &[ConditionDraft::new(READY, false, reasons::INVALID, long)],
             None,
-            at(1),
+            timestamp(1),
         );
-        assert!(cut[0].message.len() <= MESSAGE_MAX && cut[0].message.ends_with('é'));
+        assert!(merged[0].message.len() <= MAX_MESSAGE_BYTES && merged[0].message.ends_with('é'));
     }
 }

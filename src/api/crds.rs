@@ -7,7 +7,7 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomRe
 use kube::CustomResourceExt;
 use serde_json::{Value, json};
 
-use super::schema::{READABLE, UNREADABLE};
+use super::schema::{VALID_UTF8_RULE, VALID_UTF8_MESSAGE};
 use super::{
     BackupLocation, FailoverDrill, PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow,
 };
@@ -29,7 +29,7 @@ pub fn all() -> Result<Vec<CustomResourceDefinition>, serde_json::Error> {
     .map(|crd| {
         let mut value = serde_json::to_value(crd)?;
         strip_nullable(&mut value);
-        join_lines(&mut value);
+        unwrap_descriptions(&mut value);
         for version in value["spec"]["versions"]
             .as_array_mut()
             .into_iter()
@@ -37,7 +37,7 @@ pub fn all() -> Result<Vec<CustomResourceDefinition>, serde_json::Error> {
         {
             let spec = &mut version["schema"]["openAPIV3Schema"]["properties"]["spec"];
             drop_defaults_in_lists(spec, false);
-            refuse_garbled(spec);
+            add_utf8_rules(spec);
         }
         serde_json::from_value(value)
     })
@@ -76,7 +76,7 @@ fn drop_defaults_in_lists(schema: &mut Value, in_list: bool) {
         .get_mut("properties")
         .and_then(Value::as_object_mut)
         .into_iter()
-        .flat_map(|all| all.values_mut())
+        .flat_map(|properties| properties.values_mut())
     {
         drop_defaults_in_lists(property, in_list);
     }
@@ -88,26 +88,26 @@ fn drop_defaults_in_lists(schema: &mut Value, in_list: bool) {
 /// Adds [`VALID_UTF8_RULE`] to every free-text field, because such text is repeated in error
 /// messages, events and attestations, or compared with external values. A field with an enum, a
 /// format or an allowlist pattern already rejects U+FFFD.
-fn refuse_garbled(schema: &mut Value) {
+fn add_utf8_rules(schema: &mut Value) {
     let Value::Object(fields) = schema else {
         return;
     };
-    let listed = |pattern: &Value| pattern.as_str().is_some_and(|p| !p.contains("[^"));
-    let bounded = fields.contains_key("enum")
+    let is_allowlist = |pattern: &Value| pattern.as_str().is_some_and(|p| !p.contains("[^"));
+    let constrained = fields.contains_key("enum")
         || fields.contains_key("format")
-        || fields.get("pattern").is_some_and(listed);
-    if fields.get("type").is_some_and(|t| t == "string") && !bounded {
+        || fields.get("pattern").is_some_and(is_allowlist);
+    if fields.get("type").is_some_and(|t| t == "string") && !constrained {
         let rules = fields
             .entry("x-kubernetes-validations")
             .or_insert_with(|| json!([]));
         if let Value::Array(rules) = rules {
-            rules.push(json!({ "rule": READABLE, "message": UNREADABLE }));
+            rules.push(json!({ "rule": VALID_UTF8_RULE, "message": VALID_UTF8_MESSAGE }));
         }
     }
     for (keyword, inner) in fields.iter_mut() {
         match (keyword.as_str(), inner) {
-            ("properties", Value::Object(all)) => all.values_mut().for_each(refuse_garbled),
-            ("items" | "additionalProperties", inner) => refuse_garbled(inner),
+            ("properties", Value::Object(properties)) => properties.values_mut().for_each(add_utf8_rules),
+            ("items" | "additionalProperties", inner) => add_utf8_rules(inner),
             _ => {}
         }
     }
@@ -116,7 +116,7 @@ fn refuse_garbled(schema: &mut Value) {
 /// Replaces single line breaks in descriptions with spaces, and keeps paragraph breaks.
 /// Descriptions inherit the wrapping of doc comments, and `kubectl explain` would wrap them a
 /// second time.
-fn join_lines(value: &mut Value) {
+fn unwrap_descriptions(value: &mut Value) {
     match value {
         Value::Object(map) => {
             for (key, inner) in map {
@@ -126,11 +126,11 @@ fn join_lines(value: &mut Value) {
                             text.split("\n\n").map(|p| p.replace('\n', " ")).collect();
                         *text = paragraphs.join("\n\n");
                     }
-                    other => join_lines(other),
+                    other => unwrap_descriptions(other),
                 }
             }
         }
-        Value::Array(items) => items.iter_mut().for_each(join_lines),
+        Value::Array(items) => items.iter_mut().for_each(unwrap_descriptions),
         _ => {}
     }
 }
@@ -141,15 +141,15 @@ fn join_lines(value: &mut Value) {
     clippy::cast_possible_truncation,
     reason = "only whole numbers that an i64 holds exactly are turned"
 )]
-fn whole_numbers(value: &mut Value) {
-    const EXACT: f64 = 9_007_199_254_740_992.0;
+fn convert_whole_floats(value: &mut Value) {
+    const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;
     match value {
-        Value::Object(map) => map.values_mut().for_each(whole_numbers),
-        Value::Array(items) => items.iter_mut().for_each(whole_numbers),
+        Value::Object(map) => map.values_mut().for_each(convert_whole_floats),
+        Value::Array(items) => items.iter_mut().for_each(convert_whole_floats),
         Value::Number(number) if number.is_f64() => {
             if let Some(float) = number.as_f64()
                 && float.fract() == 0.0
-                && float.abs() <= EXACT
+                && float.abs() <= MAX_EXACT_INTEGER
             {
                 *value = Value::from(float as i64);
             }
@@ -158,7 +158,7 @@ fn whole_numbers(value: &mut Value) {
     }
 }
 
-const HEADER: &str = "# Generated from src/api by `make generate`. Do not edit.\n";
+const GENERATED_FILE_HEADER: &str = "# Generated from src/api by `make generate`. Do not edit.\n";
 
 /// Returns the file name and YAML content of each CRD.
 ///
@@ -170,9 +170,9 @@ pub fn files() -> anyhow::Result<Vec<(String, String)>> {
         .map(|crd| {
             let name = format!("{}_{}.yaml", crd.spec.group, crd.spec.names.plural);
             let mut value = serde_json::to_value(crd)?;
-            whole_numbers(&mut value);
+            convert_whole_floats(&mut value);
             let yaml = serde_yaml::to_string(&value)?;
-            Ok((name, format!("{HEADER}{yaml}")))
+            Ok((name, format!("{GENERATED_FILE_HEADER}{yaml}")))
         })
         .collect()
 }

@@ -9,20 +9,20 @@ use serde::{Deserialize, Serialize};
 use crate::failover_drill::{DrillMeasured, RequestsMeasured};
 
 /// Port on which the client accepts commands. It uses mutual TLS with the run's certificate.
-pub const ORDERS_PORT: u16 = 8443;
+pub const CONTROL_PORT: u16 = 8443;
 /// Path that returns the client's [`Progress`]. Requests to it have no side effects.
 pub const STATUS: &str = "/status";
 /// Path that returns one [`Second`] for each second since the load started, for at most an hour.
-pub const COURSE: &str = "/course";
+pub const TIME_SERIES: &str = "/course";
 /// Path to which the operator posts heartbeats while the load should continue. After
 /// [`HEARTBEAT_TIMEOUT_SECONDS`] without a heartbeat, the client permanently stops committing.
-pub const GO_ON: &str = "/go-on";
+pub const HEARTBEAT: &str = "/go-on";
 /// Path to which the operator posts after the fault has ended. The client stops the load and
 /// verifies the acknowledged commits.
 pub const CHECK: &str = "/check";
 /// Maximum interval between two posts to [`HEARTBEAT`]. It exceeds the scheduling delays of a busy
 /// node.
-pub const SILENCE_SECONDS: u64 = 5;
+pub const HEARTBEAT_TIMEOUT_SECONDS: u64 = 5;
 
 /// Phase of the drill client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

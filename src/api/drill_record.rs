@@ -84,7 +84,7 @@ pub struct DrillRecord {
     pub seconds: Vec<Second>,
     /// Location of each instance at the end of the run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub copies: Vec<CopyPlace>,
+    pub copies: Vec<InstanceLocation>,
     /// Version of the operator.
     pub version: String,
 }
@@ -96,26 +96,26 @@ mod rows {
 
     use super::Second;
 
-    pub(super) fn serialize<S: Serializer>(seconds: &[Second], to: S) -> Result<S::Ok, S::Error> {
-        let row = |s: &Second| (s.acknowledged, s.slowest_millis, s.failed);
-        to.collect_seq(seconds.iter().map(row))
+    pub(super) fn serialize<S: Serializer>(seconds: &[Second], serializer: S) -> Result<S::Ok, S::Error> {
+        let to_row = |s: &Second| (s.acknowledged, s.slowest_millis, s.failed);
+        serializer.collect_seq(seconds.iter().map(to_row))
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Second>, D::Error> {
-        let rows = Vec::<(u32, u32, u32)>::deserialize(from)?;
-        let second = |(acknowledged, slowest_millis, failed)| Second {
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Second>, D::Error> {
+        let rows = Vec::<(u32, u32, u32)>::deserialize(deserializer)?;
+        let from_row = |(acknowledged, slowest_millis, failed)| Second {
             acknowledged,
             slowest_millis,
             failed,
         };
-        Ok(rows.into_iter().map(second).collect())
+        Ok(rows.into_iter().map(from_row).collect())
     }
 }
 
 /// Location and readiness of an instance at the end of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct CopyPlace {
+pub struct InstanceLocation {
     /// Name of the instance.
     pub instance: String,
     /// Region in which the instance was placed.

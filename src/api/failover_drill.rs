@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::region::NameRef;
 use super::schema::{conditions_schema, date_time_schema};
-use super::store_backup::{EVER_DUE, NEVER_DUE, NO_SCHEDULE, SCHEDULE};
+use super::store_backup::{CRON_DAY_EXISTS_RULE, CRON_DAY_EXISTS_MESSAGE, CRON_SYNTAX_MESSAGE, CRON_SYNTAX_RULE};
 
 /// Desired state of the drill: the fault to inject, the write load to generate, and the criteria for passing.
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -55,8 +55,8 @@ pub struct FailoverDrillSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 6, max = 64))]
     #[x_kube(
-        validation = Rule::new(SCHEDULE).message(NO_SCHEDULE),
-        validation = Rule::new(EVER_DUE).message(NEVER_DUE)
+        validation = Rule::new(CRON_SYNTAX_RULE).message(CRON_SYNTAX_MESSAGE),
+        validation = Rule::new(CRON_DAY_EXISTS_RULE).message(CRON_DAY_EXISTS_MESSAGE)
     )]
     pub schedule: Option<String>,
 
@@ -174,7 +174,7 @@ impl DrillFault {
     /// Returns how long the affected instances are suspended, or `None` if this type of fault
     /// suspends none.
     #[must_use]
-    pub fn lasts(&self) -> Option<std::time::Duration> {
+    pub fn duration(&self) -> Option<std::time::Duration> {
         let seconds = u64::try_from(self.seconds.unwrap_or(60)).unwrap_or(60);
         match self.kind {
             FaultKind::PodKilled | FaultKind::HandOver => None,

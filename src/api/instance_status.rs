@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_names_on_the_wire() {
+    fn json_field_names_are_stable() {
         let status = Status {
             instance: "s-1".into(),
             synchronous: Some(Synchronous::default()),
@@ -139,7 +139,7 @@ mod tests {
                 "replication": [{"name": "", "state": "", "sync": "", "lagBytes": 0, "lagSeconds": 0.5}],
             })
         );
-        let text = serde_json::to_string(&status).unwrap();
-        assert_eq!(serde_json::from_str::<Status>(&text).unwrap(), status);
+        let serialized = serde_json::to_string(&status).unwrap();
+        assert_eq!(serde_json::from_str::<Status>(&serialized).unwrap(), status);
     }
 }

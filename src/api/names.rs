@@ -127,8 +127,8 @@ pub const EXTERNAL: &str = "-external";
 
 /// Returns the name of an instance's external Service, or of a store's external connection Secret.
 #[must_use]
-pub fn external(of: &str) -> String {
-    format!("{of}{EXTERNAL}")
+pub fn external(owner: &str) -> String {
+    format!("{owner}{EXTERNAL}")
 }
 
 /// Returns the name of the ConfigMap that holds the witness, the extra voter of a store with an
@@ -141,7 +141,7 @@ pub fn witness(store: &str) -> String {
 
 /// UID prefix of a witness that is stored in a bucket. A witness in a ConfigMap has a UID from the
 /// API server.
-pub const IN_BUCKET: &str = "bucket-";
+pub const BUCKET_WITNESS_UID_PREFIX: &str = "bucket-";
 
 /// Data key in the witness ConfigMap. Only the instances interpret its value.
 pub const WITNESS_KEY: &str = "register";
@@ -286,9 +286,9 @@ pub mod drills {
     /// Secret, role and database.
     #[must_use]
     pub fn is_run(name: &str) -> bool {
-        let hex = |b: u8| b.is_ascii_digit() || (b'a'..=b'f').contains(&b);
+        let is_lower_hex = |b: u8| b.is_ascii_digit() || (b'a'..=b'f').contains(&b);
         name.strip_prefix("drill-")
-            .is_some_and(|id| id.len() == 8 && id.bytes().all(hex))
+            .is_some_and(|id| id.len() == 8 && id.bytes().all(is_lower_hex))
     }
 }
 
@@ -357,13 +357,13 @@ pub mod rights {
     /// certificate.
     #[must_use]
     pub fn role(workflow: &str, role: Role) -> String {
-        let what = match role {
+        let suffix = match role {
             Role::Gateway => "gateway",
             Role::Worker => "worker",
             Role::Observer => "observer",
             Role::Desk => "desk",
         };
-        format!("rights-{workflow}-{what}")
+        format!("rights-{workflow}-{suffix}")
     }
 
     /// Returns the name of the role that owns the ledger. It cannot log in.
@@ -402,18 +402,18 @@ pub mod rights {
     #[must_use]
     pub fn worker(workflow: &str, region: &str) -> String {
         use sha2::{Digest as _, Sha256};
-        let plain = format!("{}-{region}", workers(workflow));
-        if plain.len() <= LONGEST {
-            return plain;
+        let full_name = format!("{}-{region}", workers(workflow));
+        if full_name.len() <= MAX_HOSTNAME_LEN {
+            return full_name;
         }
         let digest = Sha256::digest(region.as_bytes());
-        let short: String = digest.iter().take(4).map(|b| format!("{b:02x}")).collect();
-        format!("{}-{short}", workers(workflow))
+        let region_hash: String = digest.iter().take(4).map(|b| format!("{b:02x}")).collect();
+        format!("{}-{region_hash}", workers(workflow))
     }
 
     /// A workflow's name has at most 40 characters, so a Deployment name with a region hash always
     /// fits.
-    const LONGEST: usize = 63;
+    const MAX_HOSTNAME_LEN: usize = 63;
 
     /// Returns the name of the ConfigMap that holds `workflow.json`.
     #[must_use]
@@ -518,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_names_have_no_slot() {
+    fn slot_rejects_names_that_are_not_instances_of_the_store() {
         for name in [
             "consumers",
             "consumers-",

@@ -161,14 +161,14 @@ pub const LIBRARIES: &str = "shared_preload_libraries";
 pub const LOGGING_LIBRARIES: [&str; 2] = ["auto_explain", "pgaudit"];
 
 /// Validation message for [`libraries_rule`].
-pub const LOGGED: &str = "auto_explain and pgaudit are not allowed because they write SQL statements, which can contain personal data, to \
+pub const LOGGING_LIBRARIES_MESSAGE: &str = "auto_explain and pgaudit are not allowed because they write SQL statements, which can contain personal data, to \
     the logs: remove them, and use `kubectl domicile slow` to find slow queries";
 
 /// Returns the CEL rule that rejects the [`LOGGING_LIBRARIES`].
 #[must_use]
 pub fn libraries_rule() -> String {
-    let refused = LOGGING_LIBRARIES.map(|name| format!("'{name}'")).join(", ");
-    format!("!self.exists(l, l in [{refused}])")
+    let quoted_names = LOGGING_LIBRARIES.map(|name| format!("'{name}'")).join(", ");
+    format!("!self.exists(l, l in [{quoted_names}])")
 }
 
 /// All parameters of `auto_explain` are reserved, because it writes SQL statements to the logs.
@@ -181,7 +181,7 @@ pub fn is_reserved(name: &str) -> bool {
 }
 
 /// Returns a CEL expression that is true if `k` is a reserved parameter.
-fn reserved() -> String {
+fn is_reserved_cel() -> String {
     let list = RESERVED
         .iter()
         .map(|name| format!("'{name}'"))
@@ -193,7 +193,7 @@ fn reserved() -> String {
 /// Returns the CEL rule that rejects reserved parameters.
 #[must_use]
 pub fn rule() -> String {
-    format!("!self.exists(k, {})", reserved())
+    format!("!self.exists(k, {})", is_reserved_cel())
 }
 
 /// Returns the CEL message expression for [`rule`], which lists the offending parameters. It uses
@@ -204,6 +204,6 @@ pub fn message() -> String {
     format!(
         "'parameters %s are managed by Domicile and cannot be set: remove them from spec.postgres.parameters (see \
             docs/stores.md)'.format([self.filter(k, {})])",
-        reserved()
+        is_reserved_cel()
     )
 }

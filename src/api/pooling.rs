@@ -10,7 +10,7 @@ pub const PRIMARY: &str = "/primary";
 /// An instance's report on whether it is the primary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct PrimaryWord {
+pub struct PrimaryStatus {
     /// Whether the instance accepts writes.
     pub serves: bool,
     /// Election term of the instance. If two instances claim to accept writes, the one with the

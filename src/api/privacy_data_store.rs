@@ -36,33 +36,33 @@ use super::text;
 /// Maximum size of a table, including indexes and TOAST data, that is rewritten after an erasure.
 /// At this size, the rewrite blocks reads for about 0.2 seconds. VACUUM alone leaves erased bytes
 /// in the free space of pages, nearly always those of TOASTed values.
-pub const REWRITTEN_UP_TO: u64 = 16 << 20;
+pub const MAX_TABLE_REWRITE_BYTES: u64 = 16 << 20;
 
 /// CEL rule: the storage size cannot be reduced below the actual volume size. An increase that
 /// never took effect (a typo, or a StorageClass without volume expansion) can be reverted.
-const NEVER_SMALLER: &str = "!has(self.status) || !has(self.status.volumeSize) || !isQuantity(string(self.spec.storage.size)) \
+const NO_SHRINK_RULE: &str = "!has(self.status) || !has(self.status.volumeSize) || !isQuantity(string(self.spec.storage.size)) \
     || quantity(string(self.spec.storage.size)).compareTo(quantity(string(oldSelf.spec.storage.size))) >= 0 \
     || quantity(string(self.spec.storage.size)).compareTo(quantity(self.status.volumeSize)) >= 0";
 /// CEL rule: `growTo` is at least `size`. Invalid quantities pass here, because each field's own
 /// rule reports them.
-const GROWS_UPWARDS: &str = "!has(self.growTo) || !isQuantity(string(self.size)) || !isQuantity(string(self.growTo)) \
+const GROW_TO_AT_LEAST_SIZE_RULE: &str = "!has(self.growTo) || !isQuantity(string(self.size)) || !isQuantity(string(self.growTo)) \
     || quantity(string(self.growTo)).compareTo(quantity(string(self.size))) >= 0";
 
 /// CEL rule: `spec.restore` cannot be added or changed after initialization, because it would have
 /// no effect.
-const RESTORED_FIRST: &str = "!has(self.spec.restore) || !has(self.status) || !has(self.status.systemIdentifier) \
+const RESTORE_BEFORE_INIT_RULE: &str = "!has(self.spec.restore) || !has(self.status) || !has(self.status.systemIdentifier) \
     || (has(oldSelf.spec.restore) && self.spec.restore == oldSelf.spec.restore)";
 /// CEL rule: `spec.restore` cannot be removed during a restore. Otherwise, applying an older
 /// manifest would produce an empty store.
-const RESTORED_TO_THE_END: &str = "has(self.spec.restore) || !has(oldSelf.spec.restore) || !has(self.status) || has(self.status.systemIdentifier) \
+const KEEP_ACTIVE_RESTORE_RULE: &str = "has(self.spec.restore) || !has(oldSelf.spec.restore) || !has(self.status) || has(self.status.systemIdentifier) \
     || !has(self.status.backup) || !has(self.status.backup.reason) || self.status.backup.reason != 'Restoring'";
 /// CEL rule: the application database and its owner are immutable. A store with `spec.restore` can
 /// correct them until it is restored.
-const SAME_DATABASE: &str = "(self.spec.database.name == oldSelf.spec.database.name && self.spec.database.owner == oldSelf.spec.database.owner) \
+const IMMUTABLE_DATABASE_RULE: &str = "(self.spec.database.name == oldSelf.spec.database.name && self.spec.database.owner == oldSelf.spec.database.owner) \
     || (has(self.spec.restore) && (!has(self.status) || !has(self.status.systemIdentifier)))";
 
 /// CEL expression for the total number of instances in `spec.placement` or `spec.clusters`.
-const INSTANCES: &str = "(has(self.placement) ? self.placement.map(p, p.instances).sum() : 0) \
+const TOTAL_INSTANCES_CEL: &str = "(has(self.placement) ? self.placement.map(p, p.instances).sum() : 0) \
     + (has(self.clusters) ? self.clusters.map(c, c.placement.map(p, p.instances).sum()).sum() : 0)";
 
 /// Desired state of the store: a replicated PostgreSQL cluster whose instances run only in regions that its ResidencyPolicy permits.
@@ -87,22 +87,22 @@ const INSTANCES: &str = "(has(self.placement) ? self.placement.map(p, p.instance
     printcolumn(name = "Reason", type_ = "string", json_path = ".status.conditions[?(@.type==\"Ready\")].message", priority = 1, description = "Message of the Ready condition"),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp", description = "Time since creation"),
     validation = Rule::new("self.metadata.name.matches('^[a-z]([-a-z0-9]{0,38}[a-z0-9])?$')").message("a PrivacyDataStore's name must start with a letter, end with a letter or digit, and have at most 40 lowercase letters, digits and '-'. The name becomes part of the names of pods, Services and certificates"),
-    validation = Rule::new(NEVER_SMALLER).message(Message::Expression("'volumes cannot shrink, and their current size is ' + self.status.volumeSize + ': set spec.storage.size to at least that size, or create a smaller store and migrate the data'".into())).field_path(".spec.storage.size"),
-    validation = Rule::new(RESTORED_FIRST).message("spec.restore cannot be added or changed after the store is initialized, because a restore never overwrites existing data: restore into a new store with a different name, or delete this store and its PVCs first").field_path(".spec.restore"),
-    validation = Rule::new(RESTORED_TO_THE_END).message("spec.restore cannot be removed during a restore, because the store would start with an empty database: keep it until the store is Ready. To use a different recovery target, change spec.restore.to. To start with an empty database, delete the store and its PVCs first").field_path(".spec.restore"),
-    validation = Rule::new(clusters::NOT_EXTENDED_WHILE_IN_USE).message("cannot add a Kubernetes cluster while a RightsWorkflow uses this store (see status.rights), because a failover to another cluster would revoke the workflow's database roles: keep the store in one cluster, or remove the store from the workflow first").field_path(".spec.clusters"),
-    validation = Rule::new(SAME_DATABASE).message("spec.database.name and spec.database.owner cannot be changed: add another database in spec.databases, or create a new store").field_path(".spec.database")
+    validation = Rule::new(NO_SHRINK_RULE).message(Message::Expression("'volumes cannot shrink, and their current size is ' + self.status.volumeSize + ': set spec.storage.size to at least that size, or create a smaller store and migrate the data'".into())).field_path(".spec.storage.size"),
+    validation = Rule::new(RESTORE_BEFORE_INIT_RULE).message("spec.restore cannot be added or changed after the store is initialized, because a restore never overwrites existing data: restore into a new store with a different name, or delete this store and its PVCs first").field_path(".spec.restore"),
+    validation = Rule::new(KEEP_ACTIVE_RESTORE_RULE).message("spec.restore cannot be removed during a restore, because the store would start with an empty database: keep it until the store is Ready. To use a different recovery target, change spec.restore.to. To start with an empty database, delete the store and its PVCs first").field_path(".spec.restore"),
+    validation = Rule::new(clusters::NO_NEW_CLUSTER_WHILE_IN_USE_RULE).message("cannot add a Kubernetes cluster while a RightsWorkflow uses this store (see status.rights), because a failover to another cluster would revoke the workflow's database roles: keep the store in one cluster, or remove the store from the workflow first").field_path(".spec.clusters"),
+    validation = Rule::new(IMMUTABLE_DATABASE_RULE).message("spec.database.name and spec.database.owner cannot be changed: add another database in spec.databases, or create a new store").field_path(".spec.database")
 )]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
     validation = Rule::new("has(self.placement) != has(self.clusters)").message("exactly one of spec.placement and spec.clusters must be set: use spec.placement for a single Kubernetes cluster, or spec.clusters with a placement for each cluster").field_path(".placement"),
     validation = Rule::new("!has(self.clusters) || size(self.clusters) == 1 || (has(self.sharedSecretRef) && self.clusters.all(c, has(c.address)))").message("a multi-cluster store requires an address for each cluster and a shared CA: set address in every entry of spec.clusters, and set spec.sharedSecretRef to a Secret generated by `kubectl domicile shared-secret`").field_path(".clusters"),
-    validation = Rule::new(clusters::numbers_differ()).message("two clusters have the same firstInstance (the default is 1): set a different value for each cluster").field_path(".clusters"),
-    validation = Rule::new(clusters::numbers_stay()).message("firstInstance cannot be changed for an existing cluster: restore its previous value").field_path(".clusters"),
+    validation = Rule::new(clusters::unique_first_instance_rule()).message("two clusters have the same firstInstance (the default is 1): set a different value for each cluster").field_path(".clusters"),
+    validation = Rule::new(clusters::immutable_first_instance_rule()).message("firstInstance cannot be changed for an existing cluster: restore its previous value").field_path(".clusters"),
     validation = Rule::new("!has(self.witness) || (has(self.clusters) && size(self.clusters) > 1)").message("spec.witness applies only to multi-cluster stores: remove it, because a single-cluster store uses the Kubernetes API server as its witness").field_path(".witness"),
     validation = Rule::new("!has(self.clusters) || size(self.clusters) == 1 || (!has(self.pooler) && !has(self.backup) && !has(self.restore))").message("multi-cluster stores do not support pooling, backups or restores yet: remove spec.pooler, spec.backup and spec.restore").field_path(".clusters"),
-    validation = Rule::new(format!("{INSTANCES} <= 9")).message("a store can have at most 9 instances in total: reduce the number of instances in the placement").field_path(".placement"),
-    validation = Rule::new(format!("self.durability != 'Required' || {INSTANCES} != 1")).message("durability Required needs at least 2 instances, because each commit must be confirmed by a standby: add an instance, or set spec.durability to Preferred").field_path(".durability"),
+    validation = Rule::new(format!("{TOTAL_INSTANCES_CEL} <= 9")).message("a store can have at most 9 instances in total: reduce the number of instances in the placement").field_path(".placement"),
+    validation = Rule::new(format!("self.durability != 'Required' || {TOTAL_INSTANCES_CEL} != 1")).message("durability Required needs at least 2 instances, because each commit must be confirmed by a standby: add an instance, or set spec.durability to Preferred").field_path(".durability"),
     validation = Rule::new("!has(self.databases) || self.databases.all(d, d.name != self.database.name)").message("an entry in spec.databases has the same name as the application database (spec.database.name): rename the entry, or remove it and list its extensions in spec.database.extensions").field_path(".databases"),
     validation = Rule::new("!has(self.roles) || self.roles.all(r, r.name != self.database.owner)").message("an entry in spec.roles has the same name as the application role (spec.database.owner): rename the entry, or remove it and connect with the store's application Secret (STORE-app)").field_path(".roles"),
     validation = Rule::new("!has(self.databases) || self.databases.all(d, !has(d.owner) || d.owner == self.database.owner || (has(self.roles) && self.roles.exists(r, r.name == d.owner)))").message("an entry in spec.databases has an owner that is not declared: add the role to spec.roles, or use the role in spec.database.owner").field_path(".databases")
@@ -255,7 +255,7 @@ pub struct Postgres {
     /// those for replication, TLS and statement logging, are rejected.
     #[serde(
         default,
-        deserialize_with = "text::each",
+        deserialize_with = "text::int_or_string_map",
         skip_serializing_if = "BTreeMap::is_empty"
     )]
     #[schemars(schema_with = "parameters_schema")]
@@ -277,7 +277,7 @@ pub struct Postgres {
     )]
     #[x_kube(
         merge_strategy = ListMerge::Atomic,
-        validation = Rule::new(super::parameters::libraries_rule()).message(super::parameters::LOGGED)
+        validation = Rule::new(super::parameters::libraries_rule()).message(super::parameters::LOGGING_LIBRARIES_MESSAGE)
     )]
     pub libraries: Vec<String>,
 }
@@ -287,13 +287,13 @@ impl Postgres {
     /// empty.
     #[must_use]
     pub fn with_libraries(&self) -> BTreeMap<String, String> {
-        let mut all = self.parameters.clone();
+        let mut parameters = self.parameters.clone();
         // The object may predate the schema rule that rejects this parameter.
-        all.remove(LIBRARIES);
+        parameters.remove(LIBRARIES);
         if !self.libraries.is_empty() {
-            all.insert(LIBRARIES.to_owned(), self.libraries.join(", "));
+            parameters.insert(LIBRARIES.to_owned(), self.libraries.join(", "));
         }
-        all
+        parameters
     }
 }
 
@@ -411,12 +411,12 @@ pub enum DeletionPolicy {
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
-    validation = Rule::new(GROWS_UPWARDS).message("growTo must not be less than size: increase growTo, or remove it").field_path(".growTo")
+    validation = Rule::new(GROW_TO_AT_LEAST_SIZE_RULE).message("growTo must not be less than size: increase growTo, or remove it").field_path(".growTo")
 )]
 pub struct Storage {
     /// Size of each instance's volume, for example `10Gi`. Increasing it expands the volumes online if their StorageClass sets
     /// `allowVolumeExpansion`; the `Provisioned` condition reports the progress. Volumes cannot shrink.
-    #[serde(deserialize_with = "text::one")]
+    #[serde(deserialize_with = "text::int_or_string")]
     #[schemars(schema_with = "volume_size_schema")]
     pub size: String,
 
@@ -425,7 +425,7 @@ pub struct Storage {
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
-        deserialize_with = "text::perhaps"
+        deserialize_with = "text::optional_int_or_string"
     )]
     #[schemars(schema_with = "volume_size_schema")]
     pub grow_to: Option<String>,
@@ -459,7 +459,7 @@ pub struct ResourceAmounts {
     /// CPU quantity in cores, such as `2`, or in millicores, such as `250m`.
     #[serde(
         default,
-        deserialize_with = "text::perhaps",
+        deserialize_with = "text::optional_int_or_string",
         skip_serializing_if = "Option::is_none"
     )]
     #[schemars(schema_with = "cpu_schema")]
@@ -468,7 +468,7 @@ pub struct ResourceAmounts {
     /// Memory quantity, such as `512Mi` or `2Gi`.
     #[serde(
         default,
-        deserialize_with = "text::perhaps",
+        deserialize_with = "text::optional_int_or_string",
         skip_serializing_if = "Option::is_none"
     )]
     #[schemars(schema_with = "memory_schema")]

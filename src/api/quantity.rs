@@ -14,7 +14,7 @@ pub struct Quantity(i128);
 #[error("invalid Kubernetes quantity: expected a value such as 512Mi or 250m")]
 pub struct NotAQuantity;
 
-const ONE: i128 = 1_000_000_000;
+const NANOS_PER_UNIT: i128 = 1_000_000_000;
 
 impl Quantity {
     /// The zero quantity.
@@ -33,20 +33,20 @@ impl FromStr for Quantity {
         let digits: i128 = format!("{whole}{fraction}")
             .parse()
             .map_err(|_| NotAQuantity)?;
-        let tens = u32::try_from(fraction.len()).map_err(|_| NotAQuantity)?;
-        let scale = 10_i128.checked_pow(tens).ok_or(NotAQuantity)?;
-        let billionths = digits.checked_mul(worth(unit).ok_or(NotAQuantity)?);
-        Ok(Self(billionths.ok_or(NotAQuantity)? / scale))
+        let decimal_places = u32::try_from(fraction.len()).map_err(|_| NotAQuantity)?;
+        let scale = 10_i128.checked_pow(decimal_places).ok_or(NotAQuantity)?;
+        let nanos = digits.checked_mul(unit_in_nanos(unit).ok_or(NotAQuantity)?);
+        Ok(Self(nanos.ok_or(NotAQuantity)? / scale))
     }
 }
 
 /// Returns the multiplier of a unit suffix in nano units, or `None` if the suffix is invalid or
 /// overflows.
-fn worth(unit: &str) -> Option<i128> {
-    let binary = |power: u32| 1024_i128.checked_pow(power)?.checked_mul(ONE);
-    let decimal = |power: u32| 10_i128.checked_pow(power)?.checked_mul(ONE);
+fn unit_in_nanos(unit: &str) -> Option<i128> {
+    let binary = |power: u32| 1024_i128.checked_pow(power)?.checked_mul(NANOS_PER_UNIT);
+    let decimal = |power: u32| 10_i128.checked_pow(power)?.checked_mul(NANOS_PER_UNIT);
     match unit {
-        "" => Some(ONE),
+        "" => Some(NANOS_PER_UNIT),
         "n" => Some(1),
         "u" => Some(1_000),
         "m" => Some(1_000_000),
@@ -69,8 +69,8 @@ fn worth(unit: &str) -> Option<i128> {
 /// Returns whether two strings are identical or parse to equal quantities.
 #[must_use]
 pub fn same(a: &str, b: &str) -> bool {
-    let read = |text: &str| text.parse::<Quantity>().ok();
-    a == b || read(a).is_some_and(|a| Some(a) == read(b))
+    let parse = |text: &str| text.parse::<Quantity>().ok();
+    a == b || parse(a).is_some_and(|a| Some(a) == parse(b))
 }
 
 #[cfg(test)]
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_amount_in_other_words_is_the_same() {
+    fn compares_quantities_by_value() {
         for (a, b) in [
             ("0.5", "500m"),
             ("1", "1000m"),
@@ -97,17 +97,17 @@ mod tests {
     }
 
     #[test]
-    fn amounts_have_an_order() {
-        let read = |text: &str| text.parse::<Quantity>().unwrap();
+    fn orders_quantities_by_value() {
+        let parse = |text: &str| text.parse::<Quantity>().unwrap();
         assert!(
-            read("9Gi") < read("10Gi")
-                && read("1000Mi") < read("1Gi")
-                && read("16Ei") > read("16E")
+            parse("9Gi") < parse("10Gi")
+                && parse("1000Mi") < parse("1Gi")
+                && parse("16Ei") > parse("16E")
         );
     }
 
     #[test]
-    fn what_is_no_amount_is_refused() {
+    fn rejects_invalid_quantities() {
         for text in [
             "", "Gi", "10GB", "10 Gi", "1.2.3", "1e", "ten", "10gi", "9e99",
         ] {

@@ -50,18 +50,18 @@ pub struct RegionSpec {
     pub jurisdictions: Vec<String>,
 
     /// Criteria that identify the nodes in this region. A node must match all criteria that are set.
-    pub nodes: NodeWitnesses,
+    pub nodes: NodeCriteria,
 
     /// Criteria that identify the object storage buckets in this region. If unset, no bucket is considered to be in this region.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub buckets: Option<BucketWitnesses>,
+    pub buckets: Option<BucketCriteria>,
 }
 
 /// Criteria that identify the buckets in a region.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("(has(self.regions) && size(self.regions) > 0) || (has(self.endpoints) && size(self.endpoints) > 0)").message("spec.buckets needs at least one criterion to identify the region's buckets: set regions, endpoints, or both"))]
-pub struct BucketWitnesses {
+pub struct BucketCriteria {
     /// Amazon S3 region names that belong to this Region, such as `us-west-2`. They are compared with the region that a bucket reports.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(
@@ -89,7 +89,7 @@ pub struct BucketWitnesses {
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("(has(self.labels) && size(self.labels) > 0) || has(self.providerIDPrefix)").message("spec.nodes needs at least one criterion to identify the region's nodes: set labels, providerIDPrefix, or both"))]
-pub struct NodeWitnesses {
+pub struct NodeCriteria {
     /// Labels that a node must have to be in this region. All of them must match. A kubelet can set `topology.kubernetes.io/region` and
     /// most other labels on its own node when it registers. For a stronger guarantee, add a label with the prefix
     /// `node-restriction.kubernetes.io/`, which only an administrator can set.

@@ -121,11 +121,11 @@ impl DeskSpec {
     #[must_use]
     pub fn credentials(&self) -> Vec<(&'static str, &SecretKeyRef)> {
         let sign_in = self.sign_in.as_ref();
-        let all = [
+        let sources = [
             (files::CLIENT_SECRET, sign_in.map(|s| &s.client_secret_from)),
             (files::PROVIDER_CA, sign_in.and_then(|s| s.ca_from.as_ref())),
         ];
-        all.into_iter()
+        sources.into_iter()
             .filter_map(|(file, source)| Some((file, &source?.secret_key_ref)))
             .collect()
     }
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn the_origin_is_what_browsers_send() {
+    fn origin_omits_trailing_slash_and_default_port() {
         for (url, origin) in [
             ("https://desk.example", "https://desk.example"),
             ("https://desk.example/", "https://desk.example"),
@@ -284,19 +284,19 @@ mod tests {
     }
 
     #[test]
-    fn each_secret_has_a_file_of_its_own() {
-        let from = |key: &str| json!({ "secretKeyRef": { "name": "desk", "key": key } });
-        let all = desk(json!({
+    fn each_credential_has_a_distinct_file() {
+        let secret_source = |key: &str| json!({ "secretKeyRef": { "name": "desk", "key": key } });
+        let spec = desk(json!({
             "url": "https://desk.example",
             "signIn": {
-                "issuer": "https://login.example", "clientId": "desk", "clientSecretFrom": from("a"), "caFrom": from("b"),
+                "issuer": "https://login.example", "clientId": "desk", "clientSecretFrom": secret_source("a"), "caFrom": secret_source("b"),
             },
         }));
-        let found = all.credentials();
-        let keys: Vec<&str> = found.iter().map(|(_, key)| key.key.as_str()).collect();
+        let credentials = spec.credentials();
+        let keys: Vec<&str> = credentials.iter().map(|(_, key)| key.key.as_str()).collect();
         assert_eq!(keys, ["a", "b"]);
-        let files: BTreeSet<&str> = found.iter().map(|(file, _)| *file).collect();
-        assert_eq!(files.len(), found.len());
+        let files: BTreeSet<&str> = credentials.iter().map(|(file, _)| *file).collect();
+        assert_eq!(files.len(), credentials.len());
         assert!(desk(json!({})).credentials().is_empty());
     }
 }

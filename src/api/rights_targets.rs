@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 pub use self::credentials::{SecretKeyRef, SecretSource, files};
 pub use self::documents::{CollectionErasure, IndexErasure, MongoDbTarget, OpenSearchTarget};
 pub use self::requirements::{IdentifierRequirements, MissingIdentifiers};
-pub use self::tables::{Comparison, Likeness, MySqlTarget, PostgreSqlTarget, TableErasure};
+pub use self::tables::{Comparison, ComparisonMode, MySqlTarget, PostgreSqlTarget, TableErasure};
 
 /// A system that holds personal data, and the rules for finding and erasing a data subject in it.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -147,7 +147,7 @@ impl Target {
     /// `store` locates the database if the target is a store. `targets` lists all targets of the
     /// workflow.
     #[must_use]
-    pub fn system<Store>(&self, store: Option<Store>, all: &[Self]) -> Option<System<Store>> {
+    pub fn system<Store>(&self, store: Option<Store>, targets: &[Self]) -> Option<System<Store>> {
         let system = if let Some(t) = &self.postgresql {
             let erase = t.erase.clone();
             System::PostgreSql { store, erase }
@@ -164,7 +164,7 @@ impl Target {
             let keys = t.keys.clone();
             System::Redis { keys }
         } else if let Some(t) = &self.nats {
-            let streams = all.iter().filter_map(|t| t.nats.as_ref());
+            let streams = targets.iter().filter_map(|t| t.nats.as_ref());
             System::Nats {
                 stream: t.stream.clone(),
                 subjects: t.subjects.clone(),
@@ -178,7 +178,7 @@ impl Target {
                 topics: t.topics.clone(),
             })
         } else if let Some(t) = &self.s3 {
-            let buckets = all.iter().filter_map(|t| t.s3.as_ref());
+            let buckets = targets.iter().filter_map(|t| t.s3.as_ref());
             System::S3(ObjectStore {
                 bucket: t.bucket.clone(),
                 endpoint: t.endpoint.clone(),
@@ -210,7 +210,7 @@ impl Target {
     /// provides its content.
     #[must_use]
     pub fn credentials(&self) -> Vec<(&'static str, &SecretKeyRef)> {
-        let mut all: Vec<(&'static str, &SecretSource)> = Vec::new();
+        let mut sources: Vec<(&'static str, &SecretSource)> = Vec::new();
         let postgresql = self.postgresql.iter().flat_map(|t| &t.url_from);
         let urls = postgresql
             .chain(self.mysql.iter().map(|t| &t.url_from))
@@ -218,28 +218,28 @@ impl Target {
             .chain(self.mongodb.iter().map(|t| &t.url_from))
             .chain(self.nats.iter().map(|t| &t.url_from))
             .chain(self.opensearch.iter().map(|t| &t.url_from));
-        all.extend(urls.map(|source| (files::URL, source)));
+        sources.extend(urls.map(|source| (files::URL, source)));
         if let Some(sasl) = self.kafka.iter().find_map(|t| t.sasl.as_ref()) {
-            all.push((files::USERNAME, &sasl.username_from));
-            all.push((files::PASSWORD, &sasl.password_from));
+            sources.push((files::USERNAME, &sasl.username_from));
+            sources.push((files::PASSWORD, &sasl.password_from));
         }
         if let Some(t) = &self.s3 {
-            all.push((files::ACCESS_KEY_ID, &t.access_key_id_from));
-            all.push((files::SECRET_ACCESS_KEY, &t.secret_access_key_from));
+            sources.push((files::ACCESS_KEY_ID, &t.access_key_id_from));
+            sources.push((files::SECRET_ACCESS_KEY, &t.secret_access_key_from));
         }
-        all.extend(
+        sources.extend(
             self.webhook
                 .iter()
                 .map(|t| (files::SIGNING_KEY, &t.signing_key_from)),
         );
-        let authorities = (self.opensearch.iter().flat_map(|t| &t.ca_from))
+        let ca_sources = (self.opensearch.iter().flat_map(|t| &t.ca_from))
             .chain(self.mongodb.iter().flat_map(|t| &t.ca_from))
             .chain(self.kafka.iter().flat_map(|t| &t.ca_from))
             .chain(self.s3.iter().flat_map(|t| &t.ca_from))
             .chain(self.mysql.iter().flat_map(|t| &t.ca_from))
             .chain(self.webhook.iter().flat_map(|t| &t.ca_from));
-        all.extend(authorities.map(|source| (files::CA, source)));
-        all.into_iter()
+        sources.extend(ca_sources.map(|source| (files::CA, source)));
+        sources.into_iter()
             .map(|(file, source)| (file, &source.secret_key_ref))
             .collect()
     }
@@ -607,23 +607,23 @@ impl<Store> System<Store> {
                 .map(|i| vec![i.clone()])
                 .collect(),
         };
-        needs.into_iter().map(sorted).collect()
+        needs.into_iter().map(sorted_unique).collect()
     }
 
     /// Returns all identifiers that the rules use, sorted and deduplicated. [`Self::requirements`]
     /// decides which of them a request must carry.
     #[must_use]
     pub fn required(&self) -> Vec<String> {
-        sorted(self.needs().into_iter().flatten().collect())
+        sorted_unique(self.needs().into_iter().flatten().collect())
     }
 
     /// Returns the rules and the identity of the system as JSON. If this value changes, an earlier
     /// erasure no longer counts as the same erasure. `store_identity` returns the identity of a
     /// store.
     #[must_use]
-    pub fn rules(&self, place: impl Fn(&Store) -> Value) -> Value {
+    pub fn rules(&self, store_identity: impl Fn(&Store) -> Value) -> Value {
         match self {
-            Self::PostgreSql { store, erase } => json!([store.as_ref().map(place), erase]),
+            Self::PostgreSql { store, erase } => json!([store.as_ref().map(store_identity), erase]),
             Self::MySql { erase } => json!(erase),
             Self::MongoDb { erase } => json!(erase),
             Self::OpenSearch { erase } => json!(erase),
@@ -642,7 +642,7 @@ impl<Store> System<Store> {
     }
 }
 
-fn sorted(mut names: Vec<String>) -> Vec<String> {
+fn sorted_unique(mut names: Vec<String>) -> Vec<String> {
     names.sort_unstable();
     names.dedup();
     names
@@ -650,22 +650,22 @@ fn sorted(mut names: Vec<String>) -> Vec<String> {
 
 /// Returns the placeholder names of each template, in order. A doubled brace is a literal brace.
 fn placeholders<'t>(templates: impl IntoIterator<Item = &'t String>) -> Vec<Vec<String>> {
-    let mut all = Vec::new();
+    let mut names_per_template = Vec::new();
     for template in templates {
         let (mut names, mut rest) = (Vec::new(), template.as_str());
-        while let Some((_, more)) = rest.split_once('{') {
-            rest = match (more.strip_prefix('{'), more.split_once('}')) {
-                (Some(more), _) => more,
-                (None, Some((name, more))) => {
+        while let Some((_, tail)) = rest.split_once('{') {
+            rest = match (tail.strip_prefix('{'), tail.split_once('}')) {
+                (Some(tail), _) => tail,
+                (None, Some((name, tail))) => {
                     names.push(name.to_owned());
-                    more
+                    tail
                 }
                 (None, None) => break,
             };
         }
-        all.push(names);
+        names_per_template.push(names);
     }
-    all
+    names_per_template
 }
 
 /// Worker configuration for a Kafka target.

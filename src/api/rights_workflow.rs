@@ -152,7 +152,7 @@ impl RightsWorkflow {
     /// synthetic data subjects during the failover drill that owns it. Its ledger and its only
     /// target are in the drill's database, which has the same name as the shadow workflow.
     #[must_use]
-    pub fn is_twin(&self) -> bool {
+    pub fn is_shadow(&self) -> bool {
         let owners = self.metadata.owner_references.iter().flatten();
         let name = self.metadata.name.as_deref();
         name.is_some_and(super::names::drills::is_run)
@@ -165,7 +165,7 @@ impl RightsWorkflow {
     #[must_use]
     pub fn ledger_database(&self) -> String {
         let name = self.metadata.name.clone().unwrap_or_default();
-        if self.is_twin() {
+        if self.is_shadow() {
             name
         } else {
             super::names::rights::database(&name)
@@ -305,13 +305,13 @@ pub struct NobodyFound {
     /// What happens to an individually submitted privacy request that matches no data. `Review` keeps it open in the state `in-review`
     /// until a user closes or retries it. `Close` closes it in the state `nobody-found`. Defaults to `Review`.
     #[serde(default = "default_nobody_found_requests")]
-    pub requests: WhenNobody,
+    pub requests: NoMatchAction,
 
     /// What happens to a privacy request that matches no data, if it came from a bulk import or a public deletion registry (such as
     /// California's DROP). Such lists often name people who are not in your systems. `Review` keeps the request open in the state
     /// `in-review` until a user closes or retries it. `Close` closes it in the state `nobody-found`. Defaults to `Close`.
     #[serde(default = "default_nobody_found_lists")]
-    pub lists: WhenNobody,
+    pub lists: NoMatchAction,
 }
 
 impl Default for NobodyFound {
@@ -323,17 +323,17 @@ impl Default for NobodyFound {
     }
 }
 
-fn default_nobody_found_requests() -> WhenNobody {
-    WhenNobody::Review
+fn default_nobody_found_requests() -> NoMatchAction {
+    NoMatchAction::Review
 }
 
-fn default_nobody_found_lists() -> WhenNobody {
-    WhenNobody::Close
+fn default_nobody_found_lists() -> NoMatchAction {
+    NoMatchAction::Close
 }
 
 /// Handling of a request that matches no data in any target.
 #[derive(JsonSchema, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum WhenNobody {
+pub enum NoMatchAction {
     /// The request stays open in the state `in-review` until a user closes or retries it.
     Review,
     /// The request is closed in the state `nobody-found`.

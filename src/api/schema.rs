@@ -77,7 +77,7 @@ pub fn parameters_schema(_: &mut SchemaGenerator) -> Schema {
         "maxProperties": 128,
         "additionalProperties": {
             "x-kubernetes-int-or-string": true, "maxLength": 512,
-            "pattern": format!("^[^\\n{GARBLED}]*$"),
+            "pattern": format!("^[^\\n{REPLACEMENT_CHAR}]*$"),
         }
     })
 }
@@ -113,20 +113,20 @@ pub fn conditions_schema(_: &mut SchemaGenerator) -> Schema {
 }
 
 /// The character that decoders substitute for invalid UTF-8.
-const GARBLED: char = '\u{FFFD}';
+const REPLACEMENT_CHAR: char = '\u{FFFD}';
 
 /// CEL rule for free-text fields, whose values are repeated elsewhere. It rejects text from a
 /// manifest that was not valid UTF-8.
-pub const READABLE: &str = "!self.contains('\\uFFFD')";
+pub const VALID_UTF8_RULE: &str = "!self.contains('\\uFFFD')";
 /// Validation message for [`VALID_UTF8_RULE`].
-pub const UNREADABLE: &str = "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: \
+pub const VALID_UTF8_MESSAGE: &str = "the value contains an invalid character (U+FFFD), which means that the manifest is not encoded in UTF-8: \
     save it as UTF-8 (not \"ANSI\") and apply it again";
 
 /// Returns the schema for a CPU quantity. More than 10,000 cores is rejected as a mistake in the
 /// unit.
 #[must_use]
 pub fn cpu_schema(_: &mut SchemaGenerator) -> Schema {
-    amount(
+    quantity_schema(
         "quantity(string(self)).compareTo(quantity('0')) >= 0 && quantity(string(self)).compareTo(quantity('10k')) <= 0",
         "invalid CPU quantity: use cores, such as 2 or 0.5, or millicores, such as 250m (at most 10000 cores)",
     )
@@ -136,7 +136,7 @@ pub fn cpu_schema(_: &mut SchemaGenerator) -> Schema {
 /// the unit.
 #[must_use]
 pub fn memory_schema(_: &mut SchemaGenerator) -> Schema {
-    amount(
+    quantity_schema(
         "quantity(string(self)).compareTo(quantity('0')) == 0 || quantity(string(self)).compareTo(quantity('1Mi')) >= 0",
         "memory must be a valid quantity of at least 1Mi: include the unit, as in 512Mi or 2Gi (512m means half a byte, 512 means 512 \
             bytes, and MB is not a valid unit)",
@@ -146,7 +146,7 @@ pub fn memory_schema(_: &mut SchemaGenerator) -> Schema {
 /// Returns the schema for a volume size. A value below 1Mi is rejected as a mistake in the unit.
 #[must_use]
 pub fn volume_size_schema(_: &mut SchemaGenerator) -> Schema {
-    amount(
+    quantity_schema(
         "quantity(string(self)).compareTo(quantity('1Mi')) >= 0",
         "the volume size must be a valid quantity of at least 1Mi: include the unit, as in 10Gi or 1Ti (10 means 10 bytes, and GB is not \
             a valid unit)",
@@ -155,7 +155,7 @@ pub fn volume_size_schema(_: &mut SchemaGenerator) -> Schema {
 
 /// Returns the schema for a Kubernetes quantity, written as a string or an integer, that satisfies
 /// `rule`. It uses CEL because a pattern cannot carry a helpful message.
-fn amount(rule: &str, message: &str) -> Schema {
+fn quantity_schema(rule: &str, message: &str) -> Schema {
     json_schema!({
         "x-kubernetes-int-or-string": true, "maxLength": 32,
         "x-kubernetes-validations": [{
@@ -174,13 +174,13 @@ pub fn date_time_schema(_: &mut SchemaGenerator) -> Schema {
 /// `format: date-time` cannot carry a helpful message.
 #[must_use]
 pub fn moment_schema(_: &mut SchemaGenerator) -> Schema {
-    const DAY: &str = "((0[1-9]|1[0-2])-(0[1-9]|1[0-9]|2[0-8])|02-29|(0[13-9]|1[0-2])-(29|30)|(0[13578]|1[02])-31)";
-    const TIME: &str = "([01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9]([.][0-9]+)?";
-    const ZONE: &str = "([Zz]|[-+]([01][0-9]|2[0-3]):[0-5][0-9])";
+    const MONTH_DAY_PATTERN: &str = "((0[1-9]|1[0-2])-(0[1-9]|1[0-9]|2[0-8])|02-29|(0[13-9]|1[0-2])-(29|30)|(0[13578]|1[02])-31)";
+    const TIME_PATTERN: &str = "([01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9]([.][0-9]+)?";
+    const UTC_OFFSET_PATTERN: &str = "([Zz]|[-+]([01][0-9]|2[0-3]):[0-5][0-9])";
     json_schema!({
         "type": "string", "maxLength": 40,
         "x-kubernetes-validations": [{
-            "rule": format!("self.matches('^[0-9]{{4}}-{DAY}[Tt]{TIME}{ZONE}$')"),
+            "rule": format!("self.matches('^[0-9]{{4}}-{MONTH_DAY_PATTERN}[Tt]{TIME_PATTERN}{UTC_OFFSET_PATTERN}$')"),
             "message": "invalid timestamp: use RFC 3339 with a time zone, such as 2026-11-22T09:41:00Z (UTC) or 2026-11-22T10:41:00+01:00",
         }]
     })

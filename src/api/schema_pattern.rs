@@ -64,7 +64,7 @@ mod tests {
     use crate::table_name;
 
     #[test]
-    fn a_wildcard_matches_any_text_except_in_system_schemas() {
+    fn wildcard_matches_any_text_except_system_schemas() {
         for (name, schema, matches) in [
             ("tenant_*.a", "tenant_12", true),
             ("tenant_*.a", "tenantX12", false),

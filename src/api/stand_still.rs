@@ -10,9 +10,9 @@ use k8s_openapi::jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 /// Maximum duration of a suspension.
-pub const LONGEST: Duration = Duration::from_secs(600);
+pub const MAX_DURATION: Duration = Duration::from_secs(600);
 /// Tolerated difference between the clocks of two machines.
-const CLOCKS: Duration = Duration::from_secs(10);
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(10);
 
 /// A request to suspend instances. A suspended instance does no work in PostgreSQL and sends
 /// nothing to its peers.
@@ -48,9 +48,9 @@ impl StandStill {
     /// Returns the time until the request expires, or `None` if it has expired or its expiry is too
     /// far in the future.
     #[must_use]
-    pub fn left(&self, now: Timestamp) -> Option<Duration> {
-        let left = Duration::try_from(self.until.0.duration_since(now)).ok()?;
-        (!left.is_zero() && left <= LONGEST + CLOCKS).then_some(left)
+    pub fn remaining(&self, now: Timestamp) -> Option<Duration> {
+        let remaining = Duration::try_from(self.until.0.duration_since(now)).ok()?;
+        (!remaining.is_zero() && remaining <= MAX_DURATION + MAX_CLOCK_SKEW).then_some(remaining)
     }
 }
 
@@ -59,26 +59,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_good_until_its_end_and_never_for_long() {
-        let order = StandStill::read(
+    fn request_is_valid_until_expiry_and_limited_to_max_duration() {
+        let request = StandStill::read(
             r#"{"drill":"zone-lost","instances":["s-1"],"until":"2026-12-01T03:05:20.000000Z"}"#,
         );
-        let order = order.unwrap();
-        assert!(!order.sessions_hang);
-        assert_eq!(StandStill::read(&order.annotation()).as_ref(), Some(&order));
-        let left = |now: &str| order.left(now.parse().unwrap()).map(|left| left.as_secs());
-        assert_eq!(left("2026-12-01T03:05:00Z"), Some(20));
-        assert_eq!(left("2026-12-01T03:05:20Z"), None);
-        assert_eq!(left("2026-12-01T03:06:00Z"), None);
-        assert_eq!(left("2026-12-01T02:55:19Z"), Some(601), "clock skew is tolerated");
-        assert_eq!(left("2026-12-01T02:54:00Z"), None);
-        for bad in [
+        let request = request.unwrap();
+        assert!(!request.sessions_hang);
+        assert_eq!(StandStill::read(&request.annotation()).as_ref(), Some(&request));
+        let remaining = |now: &str| request.remaining(now.parse().unwrap()).map(|remaining| remaining.as_secs());
+        assert_eq!(remaining("2026-12-01T03:05:00Z"), Some(20));
+        assert_eq!(remaining("2026-12-01T03:05:20Z"), None);
+        assert_eq!(remaining("2026-12-01T03:06:00Z"), None);
+        assert_eq!(remaining("2026-12-01T02:55:19Z"), Some(601), "clock skew is tolerated");
+        assert_eq!(remaining("2026-12-01T02:54:00Z"), None);
+        for malformed in [
             "",
             "s-1",
             "{}",
             r#"{"drill":"d","instances":["s-1"],"until":"soon"}"#,
         ] {
-            assert_eq!(StandStill::read(bad), None, "{bad}");
+            assert_eq!(StandStill::read(malformed), None, "{malformed}");
         }
     }
 }

@@ -16,14 +16,14 @@ use super::secrets::SecretRef;
 
 /// CEL rule: the value is a five-field cron schedule or a macro such as `@daily`. `domicile-backup`
 /// validates the numeric ranges.
-pub(super) const SCHEDULE: &str = "self.matches('^(@(hourly|daily|weekly|monthly)|[-0-9*/,]+ [-0-9*/,]+ [-0-9*/,L]+ [-0-9A-Za-z*/,]+ [-0-9A-Za-z*/,#L]+)$')";
-pub(super) const NO_SCHEDULE: &str = "invalid cron schedule: use five fields in UTC, such as '0 2 * * *' (daily at 02:00) or '0 5 * * 0' \
+pub(super) const CRON_SYNTAX_RULE: &str = "self.matches('^(@(hourly|daily|weekly|monthly)|[-0-9*/,]+ [-0-9*/,]+ [-0-9*/,L]+ [-0-9A-Za-z*/,]+ [-0-9A-Za-z*/,#L]+)$')";
+pub(super) const CRON_SYNTAX_MESSAGE: &str = "invalid cron schedule: use five fields in UTC, such as '0 2 * * *' (daily at 02:00) or '0 5 * * 0' \
     (Sundays at 05:00), or one of @hourly, @daily, @weekly and @monthly";
 /// CEL rule: rejects a day that none of the listed months has, such as `31 2` or `31 4,6`, unless a
 /// weekday is also given. Month ranges and steps are not checked; the `BackedUp` condition reports
 /// other schedules that never run.
-pub(super) const EVER_DUE: &str = "!self.matches('(?i)^[^ ]+ [^ ]+ (3[01]([,-]3[01])? (0?2|feb)|31 (0?[2469]|11|feb|apr|jun|sep|nov)(,(0?[2469]|11|feb|apr|jun|sep|nov))*) [*]$')";
-pub(super) const NEVER_DUE: &str = "the schedule would never run, because its months lack that day (as with February 30): use L for \
+pub(super) const CRON_DAY_EXISTS_RULE: &str = "!self.matches('(?i)^[^ ]+ [^ ]+ (3[01]([,-]3[01])? (0?2|feb)|31 (0?[2469]|11|feb|apr|jun|sep|nov)(,(0?[2469]|11|feb|apr|jun|sep|nov))*) [*]$')";
+pub(super) const CRON_DAY_EXISTS_MESSAGE: &str = "the schedule would never run, because its months lack that day (as with February 30): use L for \
     the last day of the month, as in '0 2 L * *'";
 
 /// Destination, schedule and retention of a store's backups.
@@ -39,8 +39,8 @@ pub struct Backup {
     #[serde(default = "default_schedule")]
     #[schemars(length(min = 6, max = 64))]
     #[x_kube(
-        validation = Rule::new(SCHEDULE).message(NO_SCHEDULE),
-        validation = Rule::new(EVER_DUE).message(NEVER_DUE)
+        validation = Rule::new(CRON_SYNTAX_RULE).message(CRON_SYNTAX_MESSAGE),
+        validation = Rule::new(CRON_DAY_EXISTS_RULE).message(CRON_DAY_EXISTS_MESSAGE)
     )]
     pub schedule: String,
 
@@ -89,8 +89,8 @@ pub struct Drill {
     #[serde(default = "default_drill_schedule")]
     #[schemars(length(min = 6, max = 64))]
     #[x_kube(
-        validation = Rule::new(SCHEDULE).message(NO_SCHEDULE),
-        validation = Rule::new(EVER_DUE).message(NEVER_DUE)
+        validation = Rule::new(CRON_SYNTAX_RULE).message(CRON_SYNTAX_MESSAGE),
+        validation = Rule::new(CRON_DAY_EXISTS_RULE).message(CRON_DAY_EXISTS_MESSAGE)
     )]
     pub schedule: String,
 
@@ -235,7 +235,7 @@ pub struct BackupStatus {
 
     /// Result of the most recent restore test.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub last_drill: Option<DrillSeen>,
+    pub last_drill: Option<RestoreTestResult>,
 }
 
 /// A base backup that the operator has requested from an instance.
@@ -284,7 +284,7 @@ pub struct BackupSeen {
 /// Result of a restore test.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct DrillSeen {
+pub struct RestoreTestResult {
     /// Time at which the restore test finished.
     #[schemars(schema_with = "date_time_schema")]
     pub finished_at: MicroTime,

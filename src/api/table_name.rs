@@ -21,9 +21,9 @@ pub const FIELD_PATH: &str = concat!(
 /// Splits a [`FIELD_PATH`] into its unquoted names.
 #[must_use]
 pub fn split_path(path: &str) -> Vec<String> {
-    let (first, mut rest) = part(path);
+    let (first, mut rest) = split_identifier(path);
     let mut names = vec![first];
-    while let Some((name, after)) = rest.strip_prefix('.').map(part) {
+    while let Some((name, after)) = rest.strip_prefix('.').map(split_identifier) {
         names.push(name);
         rest = after;
     }
@@ -34,9 +34,9 @@ pub fn split_path(path: &str) -> Vec<String> {
 /// after the schema is returned unsplit, so it is not mistaken for the table.
 #[must_use]
 pub fn split(name: &str) -> (Option<String>, String) {
-    let (first, rest) = part(name);
+    let (first, rest) = split_identifier(name);
     match rest.strip_prefix('.') {
-        Some(table) => match part(table) {
+        Some(table) => match split_identifier(table) {
             (name, "") => (Some(first), name),
             _ => (Some(first), table.to_owned()),
         },
@@ -55,18 +55,18 @@ pub fn split_or(default: &str, name: &str) -> (String, String) {
 /// inverse of [`split_or`].
 #[must_use]
 pub fn join(default: &str, schema: &str, table: &str) -> String {
-    let quoted = |name: &str| match name.contains(['.', '"']) {
+    let quote = |name: &str| match name.contains(['.', '"']) {
         true => format!("\"{}\"", name.replace('"', "\"\"")),
         false => name.to_owned(),
     };
     match schema == default {
-        true => quoted(table),
-        false => format!("{}.{}", quoted(schema), quoted(table)),
+        true => quote(table),
+        false => format!("{}.{}", quote(schema), quote(table)),
     }
 }
 
 /// Returns the leading identifier of `text`, unquoted, and the remaining text.
-fn part(text: &str) -> (String, &str) {
+fn split_identifier(text: &str) -> (String, &str) {
     let Some(quoted) = text.strip_prefix('"') else {
         let end = text.find('.').unwrap_or(text.len());
         let (name, rest) = text.split_at(end);
@@ -78,9 +78,9 @@ fn part(text: &str) -> (String, &str) {
         name.push_str(before);
         rest = after;
         match rest.strip_prefix('"') {
-            Some(more) => {
+            Some(after_escape) => {
                 name.push('"');
-                rest = more;
+                rest = after_escape;
             }
             None => return (name, rest),
         }
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_dot_divides_unless_it_is_in_quotes() {
+    fn splits_at_unquoted_dot() {
         for (name, schema, table) in [
             ("orders", None, "orders"),
             ("shop.Order-Items", Some("shop"), "Order-Items"),

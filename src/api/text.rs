@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 /// Returns the longest prefix of `text` that has at most `max_bytes` bytes and ends at a character
 /// boundary.
 #[must_use]
-pub fn cut(text: &str, bytes: usize) -> &str {
-    let end = (0..=bytes.min(text.len()))
+pub fn truncate(text: &str, max_bytes: usize) -> &str {
+    let end = (0..=max_bytes.min(text.len()))
         .rev()
-        .find(|at| text.is_char_boundary(*at));
+        .find(|index| text.is_char_boundary(*index));
     end.and_then(|end| text.get(..end)).unwrap_or_default()
 }
 
@@ -32,21 +32,21 @@ impl From<IntOrString> for String {
 }
 
 /// Deserializes an `x-kubernetes-int-or-string` field as a string.
-pub(super) fn one<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
-    IntOrString::deserialize(from).map(Into::into)
+pub(super) fn int_or_string<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    IntOrString::deserialize(deserializer).map(Into::into)
 }
 
 /// Like [`int_or_string`], for an optional field.
-pub(super) fn perhaps<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
-    Ok(Option::<IntOrString>::deserialize(from)?.map(Into::into))
+pub(super) fn optional_int_or_string<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
+    Ok(Option::<IntOrString>::deserialize(deserializer)?.map(Into::into))
 }
 
 /// Like [`int_or_string`], for each value of a map.
-pub(super) fn each<'de, D: Deserializer<'de>>(
-    from: D,
+pub(super) fn int_or_string_map<'de, D: Deserializer<'de>>(
+    deserializer: D,
 ) -> Result<BTreeMap<String, String>, D::Error> {
-    let all = BTreeMap::<String, IntOrString>::deserialize(from)?;
-    Ok(all.into_iter().map(|(k, v)| (k, v.into())).collect())
+    let entries = BTreeMap::<String, IntOrString>::deserialize(deserializer)?;
+    Ok(entries.into_iter().map(|(k, v)| (k, v.into())).collect())
 }
 
 #[cfg(test)]
@@ -54,12 +54,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_is_cut_by_bytes_at_a_characters_border() {
-        assert_eq!(cut("abc", 9), "abc");
-        assert_eq!(cut("abc", 2), "ab");
-        assert_eq!(cut("日本語", 7), "日本");
-        assert_eq!(cut("日本語", 2), "");
+    fn truncates_by_bytes_at_char_boundary() {
+        assert_eq!(truncate("abc", 9), "abc");
+        assert_eq!(truncate("abc", 2), "ab");
+        assert_eq!(truncate("日本語", 7), "日本");
+        assert_eq!(truncate("日本語", 2), "");
         let long = "長い理由".repeat(200);
-        assert!((1022..=1024).contains(&cut(&long, 1024).len()));
+        assert!((1022..=1024).contains(&truncate(&long, 1024).len()));
     }
 }

@@ -5,7 +5,7 @@
 //! replicated.
 
 use domicile_api::backup_location::BucketSeen;
-use domicile_api::region::BucketWitnesses;
+use domicile_api::region::BucketCriteria;
 use domicile_buckets::{Element, Question, Store, location};
 use domicile_ledger::failure::{TargetError, FailureReason};
 
@@ -165,7 +165,7 @@ impl BucketLocationError {
 pub fn check_endpoint_trusted(
     endpoint: Option<&str>,
     region: &str,
-    region_buckets: Option<&BucketWitnesses>,
+    region_buckets: Option<&BucketCriteria>,
 ) -> Result<(), BucketLocationError> {
     let Some(at) = endpoint else {
         return Ok(());
@@ -186,7 +186,7 @@ pub fn check_location(
     inspection: &BucketInspection,
     endpoint: Option<&str>,
     region: &str,
-    region_buckets: Option<&BucketWitnesses>,
+    region_buckets: Option<&BucketCriteria>,
 ) -> Result<(), BucketLocationError> {
     if !inspection.observed.replicated_to.is_empty() {
         return Err(BucketLocationError::Outside(format!(
@@ -224,7 +224,7 @@ mod tests {
     #[test]
     fn location_comes_from_aws_or_from_listed_endpoint() {
         let list = |items: &[&str]| items.iter().map(|t| (*t).to_owned()).collect::<Vec<_>>();
-        let west = BucketWitnesses {
+        let west = BucketCriteria {
             regions: list(&["us-west-2"]),
             endpoints: list(&["https://objects.west.example/"]),
         };

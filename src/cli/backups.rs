@@ -14,7 +14,7 @@ use kube::{Api, Client, ResourceExt};
 
 use super::output::OutputFormat;
 use super::status;
-use domicile_api::store_backup::{BackupSpan, BackupStatus, DrillSeen, RestoreRecord};
+use domicile_api::store_backup::{BackupSpan, BackupStatus, RestoreTestResult, RestoreRecord};
 use domicile_api::{PrivacyDataStore, conditions, names};
 
 /// Fetches a store and renders its backups.
@@ -160,7 +160,7 @@ fn backups(known: &BackupStatus, goes_on: bool, now: Timestamp) -> String {
     out
 }
 
-fn drilled(drill: &DrillSeen, now: Timestamp) -> String {
+fn drilled(drill: &RestoreTestResult, now: Timestamp) -> String {
     let mut out = format!(
         "\nlast restore test, {} ago: {}",
         ago(&drill.finished_at, now),

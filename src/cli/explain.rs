@@ -34,7 +34,7 @@ pub async fn run(
 /// Renders the explanation as text.
 #[must_use]
 pub fn render(store: &PrivacyDataStore) -> String {
-    let store = &store.seen_everywhere();
+    let store = &store.with_remote_instances();
     let status = store.status.clone().unwrap_or_default();
     let mut out = String::new();
     let _ = writeln!(

@@ -134,7 +134,7 @@ pub async fn promote(
             "primary {far} is in another Kubernetes cluster; request the switchover in that cluster"
         );
     }
-    let all_clusters = store.seen_everywhere();
+    let all_clusters = store.with_remote_instances();
     if let Some(why) = switchover_blocker(&all_clusters, &target) {
         bail!("cannot promote {target}: {why}");
     }

@@ -175,7 +175,7 @@ pub fn render(picture: &Picture) -> String {
         }
     }
     out.push('\n');
-    let mut all = store.seen_everywhere().status.unwrap_or_default().instances;
+    let mut all = store.with_remote_instances().status.unwrap_or_default().instances;
     for far in &mut all {
         if elsewhere::remote_status(store, &far.name).is_some() {
             far.node = Some("(another cluster)".to_owned());
@@ -205,7 +205,7 @@ pub fn to_json(picture: &Picture) -> Value {
         .ok()
         .and_then(|primary| primary.synchronous.as_ref());
     let quorum = quorum.map(|quorum| json!({ "acks": quorum.acks, "standbys": quorum.members, "applied": quorum.in_force }));
-    let mut instances = store.seen_everywhere().status.unwrap_or_default().instances;
+    let mut instances = store.with_remote_instances().status.unwrap_or_default().instances;
     instances.sort_by(|a, b| (&a.region, &a.zone, &a.name).cmp(&(&b.region, &b.zone, &b.name)));
     let instances: Vec<Value> = instances
         .iter()

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use domicile_api::drill_progress::{ClientPhase, Progress, SILENCE_SECONDS, Second};
+use domicile_api::drill_progress::{ClientPhase, Progress, HEARTBEAT_TIMEOUT_SECONDS, Second};
 use domicile_api::names;
 
 use crate::filing::Filing;
@@ -230,7 +230,7 @@ impl DrillClient {
 
 /// Waits until the operator requests verification or its heartbeats stop.
 async fn end_of_load(mut order: watch::Receiver<Order>) {
-    let silence = Duration::from_secs(SILENCE_SECONDS);
+    let silence = Duration::from_secs(HEARTBEAT_TIMEOUT_SECONDS);
     if order.wait_for(|order| *order != Order::None).await.is_err() {
         return;
     }
@@ -272,7 +272,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn silence_ends_the_load_but_not_before_the_first_order() {
         let (nearly, rest) = (
-            Duration::from_millis(SILENCE_SECONDS * 1000 - 100),
+            Duration::from_millis(HEARTBEAT_TIMEOUT_SECONDS * 1000 - 100),
             Duration::from_millis(200),
         );
         let order = watch::Sender::new(Order::None);

@@ -35,7 +35,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
-use domicile_api::drill_progress::ORDERS_PORT;
+use domicile_api::drill_progress::CONTROL_PORT;
 use domicile_api::names::{HTTP_PORT, POSTGRES_PORT, drills};
 use domicile_shared::http::{serve_one_peer, serve_routes};
 use domicile_shared::log_line::name_process;
@@ -84,7 +84,7 @@ pub struct Args {
     #[arg(long, default_value_t = SocketAddr::from(([0, 0, 0, 0], HTTP_PORT)))]
     pub http: SocketAddr,
     /// Listen address for commands from the operator (HTTPS).
-    #[arg(long, default_value_t = SocketAddr::from(([0, 0, 0, 0], ORDERS_PORT)))]
+    #[arg(long, default_value_t = SocketAddr::from(([0, 0, 0, 0], CONTROL_PORT)))]
     pub https: SocketAddr,
 }
 

@@ -14,7 +14,7 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use domicile_api::drill_progress::{CHECK, GO_ON, ORDERS_PORT, Progress};
+use domicile_api::drill_progress::{CHECK, HEARTBEAT, CONTROL_PORT, Progress};
 
 use crate::identity::RunCertificate;
 
@@ -38,7 +38,7 @@ impl Orders {
     pub fn new(ip: IpAddr, run: &str, ca: &[u8], cert: &[u8], key: &[u8]) -> anyhow::Result<Self> {
         let certificate = RunCertificate { ca, cert, key };
         Ok(Self {
-            to: SocketAddr::new(ip, ORDERS_PORT),
+            to: SocketAddr::new(ip, CONTROL_PORT),
             run: run.to_owned(),
             name: ServerName::try_from(run.to_owned())
                 .with_context(|| format!("invalid drill run name {run}"))?,
@@ -50,7 +50,7 @@ impl Orders {
     /// Tells the client to start or continue its load. Call this every 250 ms: after two seconds
     /// without a call, the client stops the load permanently.
     pub async fn go_on(&self) -> anyhow::Result<Progress> {
-        self.order(GO_ON).await
+        self.order(HEARTBEAT).await
     }
 
     /// Tells the client to stop its load and verify the result. Repeat the call until the progress

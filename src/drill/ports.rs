@@ -8,7 +8,7 @@ use std::sync::Arc;
 use axum::routing::{get, post};
 use axum::{Json, Router};
 
-use domicile_api::drill_progress::{CHECK, COURSE, GO_ON, STATUS};
+use domicile_api::drill_progress::{CHECK, TIME_SERIES, HEARTBEAT, STATUS};
 
 use crate::client::{DrillClient, Order};
 
@@ -18,7 +18,7 @@ pub fn to_look(client: &Arc<DrillClient>) -> Router {
     Router::new()
         .route("/healthz", get(async || "alive\n"))
         .route(STATUS, get(async move || Json(status.progress())))
-        .route(COURSE, get(async move || Json(course.course())))
+        .route(TIME_SERIES, get(async move || Json(course.course())))
 }
 
 /// Returns the routes for the operator's commands.
@@ -28,6 +28,6 @@ pub fn to_order(client: &Arc<DrillClient>) -> Router {
         post(async move || Json(client.take(order)))
     };
     Router::new()
-        .route(GO_ON, take(Order::GoOn))
+        .route(HEARTBEAT, take(Order::GoOn))
         .route(CHECK, take(Order::Check))
 }

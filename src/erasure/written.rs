@@ -3,7 +3,7 @@
 
 use uuid::Uuid;
 
-use domicile_api::rights_targets::Likeness;
+use domicile_api::rights_targets::ComparisonMode;
 use domicile_ledger::spelling::{code_variants, phone_variants, text_variants, trimmed_text_variants, international_phone_number};
 
 /// The maximum length of a numeric identifier. Databases accept longer numbers.
@@ -13,20 +13,20 @@ const LONGEST_NUMBER: usize = 1000;
 /// a text type.
 #[must_use]
 pub fn spellings(
-    like: Likeness,
+    like: ComparisonMode,
     is_text: bool,
     country: Option<&str>,
     identifier: &str,
 ) -> Vec<String> {
     match like {
-        Likeness::Text if is_text => text_variants(identifier),
-        Likeness::Exact | Likeness::Text => vec![identifier.to_owned()],
-        Likeness::AnyCase => trimmed_text_variants(identifier),
-        Likeness::Code => code_variants(identifier),
-        Likeness::Telephone if is_text => phone_variants(identifier, country),
+        ComparisonMode::Text if is_text => text_variants(identifier),
+        ComparisonMode::Exact | ComparisonMode::Text => vec![identifier.to_owned()],
+        ComparisonMode::AnyCase => trimmed_text_variants(identifier),
+        ComparisonMode::Code => code_variants(identifier),
+        ComparisonMode::Telephone if is_text => phone_variants(identifier, country),
         // Use only the international form, because a numeric column drops leading zeros: 01512
         // 3456789 would become a number in Texas.
-        Likeness::Telephone => international_phone_number(identifier, country).into_iter().collect(),
+        ComparisonMode::Telephone => international_phone_number(identifier, country).into_iter().collect(),
     }
 }
 

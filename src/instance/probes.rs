@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use super::metrics::Metrics;
 use super::poolers::PoolerPoll;
 use domicile_api::instance_status::Status;
-use domicile_api::pooling::{PRIMARY, PrimaryWord};
+use domicile_api::pooling::{PRIMARY, PrimaryStatus};
 use domicile_shared::http::serve_routes;
 use domicile_shared::telemetry;
 
@@ -40,7 +40,7 @@ pub struct StatusSnapshot {
 #[derive(Clone)]
 pub struct ProbeState {
     /// Computes the response to a pooler's poll.
-    pub primary: Arc<dyn Fn(PoolerPoll) -> PrimaryWord + Send + Sync>,
+    pub primary: Arc<dyn Fn(PoolerPoll) -> PrimaryStatus + Send + Sync>,
     /// The control loop's latest snapshot.
     pub snapshot: watch::Receiver<StatusSnapshot>,
     pub metrics: Arc<Metrics>,
@@ -119,7 +119,7 @@ mod tests {
         use tower::ServiceExt as _;
         let (_tx, snapshot) = watch::channel(snapshot);
         let state = ProbeState {
-            primary: Arc::new(|_| PrimaryWord::default()),
+            primary: Arc::new(|_| PrimaryStatus::default()),
             snapshot,
             metrics: Arc::new(Metrics::default()),
         };

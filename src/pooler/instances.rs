@@ -23,7 +23,7 @@ use tokio::task::JoinSet;
 use tokio::time::{interval, sleep, timeout};
 use tracing::info;
 
-use domicile_api::pooling::{PRIMARY, PrimaryWord};
+use domicile_api::pooling::{PRIMARY, PrimaryStatus};
 
 use crate::way::{InstanceStatuses, Route};
 
@@ -84,7 +84,7 @@ impl PoolerIdentity {
 struct PollResult {
     instance: String,
     address: SocketAddr,
-    status: Option<(PrimaryWord, Instant)>,
+    status: Option<(PrimaryStatus, Instant)>,
 }
 
 /// Polls the instances and keeps `route` up to date. Returns only if the list of instances cannot
@@ -177,7 +177,7 @@ async fn fetch_status(
     connection: &mut Option<SendRequest<Body>>,
     address: SocketAddr,
     identity: &PoolerIdentity,
-) -> anyhow::Result<PrimaryWord> {
+) -> anyhow::Result<PrimaryStatus> {
     let mut sender = match connection.take().filter(|sender| !sender.is_closed()) {
         Some(sender) => sender,
         None => {

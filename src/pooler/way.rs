@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use domicile_api::pooling::PrimaryWord;
+use domicile_api::pooling::PrimaryStatus;
 
 /// A primary whose status is older than this gets no new connections, because they would hang.
 const MAX_STATUS_AGE: Duration = Duration::from_millis(500);
@@ -29,12 +29,12 @@ pub struct Route {
 pub struct InstanceStatuses {
     /// By instance name: its address, and its status with the time of receipt. The status is `None`
     /// if the last poll failed.
-    latest: BTreeMap<String, (SocketAddr, Option<(PrimaryWord, Instant)>)>,
+    latest: BTreeMap<String, (SocketAddr, Option<(PrimaryStatus, Instant)>)>,
 }
 
 impl InstanceStatuses {
     /// Records the result of a poll. `status` is `None` if the poll failed.
-    pub fn record(&mut self, instance: &str, address: SocketAddr, status: Option<(PrimaryWord, Instant)>) {
+    pub fn record(&mut self, instance: &str, address: SocketAddr, status: Option<(PrimaryStatus, Instant)>) {
         self.latest.insert(instance.to_owned(), (address, status));
     }
 
@@ -72,8 +72,8 @@ mod tests {
         ([10, 0, 0, host], 5432).into()
     }
 
-    fn primary_status(serves: bool, term: u64, switchover_pending: bool) -> PrimaryWord {
-        PrimaryWord {
+    fn primary_status(serves: bool, term: u64, switchover_pending: bool) -> PrimaryStatus {
+        PrimaryStatus {
             serves,
             term,
             leaves: switchover_pending,

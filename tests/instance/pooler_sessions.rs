@@ -8,7 +8,7 @@ use std::path::Path;
 use axum::extract::Query;
 use axum::routing::get;
 use axum::{Json, Router};
-use domicile::api::pooling::{PRIMARY, PrimaryWord};
+use domicile::api::pooling::{PRIMARY, PrimaryStatus};
 use domicile::pooler::Args;
 use futures::future::join_all;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -274,7 +274,7 @@ impl SwitchoverControl {
         let status = async move |Query(query): Query<BTreeMap<String, String>>| {
             report.send_replace(query["paused"] == "true");
             let leaves = *leaves.borrow();
-            Json(PrimaryWord {
+            Json(PrimaryStatus {
                 serves: true,
                 term: 1,
                 leaves,

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use domicile::api::drill_progress::{CHECK, ClientPhase, GO_ON, ORDERS_PORT, Progress, Second};
+use domicile::api::drill_progress::{CHECK, ClientPhase, HEARTBEAT, CONTROL_PORT, Progress, Second};
 use domicile::api::failover_drill::DrillMeasured;
 use domicile::api::labels::STAND_STILL;
 use domicile::api::stand_still::StandStill;
@@ -79,7 +79,7 @@ async fn play_instances(place: &Place<'_>) -> Result<()> {
         let pods = place.within::<Pod>().list(&of_store).await?;
         let still = store.annotations().get(STAND_STILL);
         let still = still.and_then(|order| StandStill::read(order));
-        let still = still.filter(|order| order.left(Timestamp::now()).is_some());
+        let still = still.filter(|order| order.remaining(Timestamp::now()).is_some());
         let silent = still.map_or_else(Vec::new, |order| order.instances);
         let up: BTreeMap<String, Option<String>> = pods
             .iter()
@@ -204,7 +204,7 @@ async fn client(secrets: Api<Secret>, run: String, ip: IpAddr, hold: Hold) -> Re
         sleep(PAUSE).await;
     }
     let listener = loop {
-        match TcpListener::bind((ip, ORDERS_PORT)).await {
+        match TcpListener::bind((ip, CONTROL_PORT)).await {
             Ok(listener) => break listener,
             // The previous client at this address may still be shutting down.
             Err(e) if e.kind() == ErrorKind::AddrInUse => sleep(PAUSE).await,
@@ -219,8 +219,8 @@ async fn client(secrets: Api<Secret>, run: String, ip: IpAddr, hold: Hold) -> Re
         };
         let answer = service_fn(|request: Request<Incoming>| {
             let phase = match request.uri().path() {
-                GO_ON if hold.is("Loading") || begun.elapsed() < RISES => ClientPhase::Rising,
-                GO_ON => ClientPhase::Steady,
+                HEARTBEAT if hold.is("Loading") || begun.elapsed() < RISES => ClientPhase::Rising,
+                HEARTBEAT => ClientPhase::Steady,
                 CHECK if hold.is("Checking") => ClientPhase::Checking,
                 CHECK => ClientPhase::Done,
                 _ => ClientPhase::Failed,

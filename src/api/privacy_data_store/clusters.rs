@@ -15,25 +15,25 @@ use crate::names;
 use crate::schema::annotations_schema;
 
 /// Placeholder for the instance name in [`Cluster::address`].
-const INSTANCE: &str = "{instance}";
+const INSTANCE_PLACEHOLDER: &str = "{instance}";
 
 /// CEL rule: the address contains the placeholder exactly once, and expands to a DNS name with at
 /// least one dot.
-const IS_A_NAME: &str = "self.replace('{instance}', 'i').matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)+$') \
+const ADDRESS_TEMPLATE_RULE: &str = "self.replace('{instance}', 'i').matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)+$') \
     && size(self.split('{instance}')) == 2";
 
 /// CEL expression for the first instance number of the cluster `X`.
-const FIRST: &str = "(has(X.firstInstance) ? X.firstInstance : 1)";
+const FIRST_INSTANCE_CEL: &str = "(has(X.firstInstance) ? X.firstInstance : 1)";
 
 /// Returns the CEL rule on the spec that `firstInstance` differs between clusters.
-pub(super) fn numbers_differ() -> String {
-    let [a, b] = ["a", "b"].map(|name| FIRST.replace('X', name));
+pub(super) fn unique_first_instance_rule() -> String {
+    let [a, b] = ["a", "b"].map(|name| FIRST_INSTANCE_CEL.replace('X', name));
     format!("!has(self.clusters) || self.clusters.all(a, self.clusters.exists_one(b, {a} == {b}))")
 }
 
 /// Returns the CEL rule on the spec that a cluster's `firstInstance` cannot change.
-pub(super) fn numbers_stay() -> String {
-    let [new, old] = ["a", "b"].map(|name| FIRST.replace('X', name));
+pub(super) fn immutable_first_instance_rule() -> String {
+    let [new, old] = ["a", "b"].map(|name| FIRST_INSTANCE_CEL.replace('X', name));
     format!(
         "!has(self.clusters) || !has(oldSelf.clusters) || self.clusters.all(a, oldSelf.clusters.all(b, a.name != b.name || {new} == {old}))"
     )
@@ -41,7 +41,7 @@ pub(super) fn numbers_stay() -> String {
 
 /// CEL rule on the object: no cluster is added while a workflow uses the store. `status.rights` exists only in the workflow's cluster, so
 /// a primary in another cluster would revoke the workflow's roles.
-pub(super) const NOT_EXTENDED_WHILE_IN_USE: &str = "!has(self.status) || !has(self.status.rights) || size(self.status.rights) == 0 \
+pub(super) const NO_NEW_CLUSTER_WHILE_IN_USE_RULE: &str = "!has(self.status) || !has(self.status.rights) || size(self.status.rights) == 0 \
     || !has(self.spec.clusters) || size(self.spec.clusters) == 1 \
     || (has(oldSelf.spec.clusters) && self.spec.clusters.all(a, oldSelf.spec.clusters.exists(b, a.name == b.name)))";
 
@@ -82,7 +82,7 @@ pub struct Cluster {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 12, max = 200))]
     #[x_kube(
-        validation = Rule::new(IS_A_NAME).message("address must be a lowercase DNS name that contains {instance} exactly once, for example '{instance}.db.example.com'")
+        validation = Rule::new(ADDRESS_TEMPLATE_RULE).message("address must be a lowercase DNS name that contains {instance} exactly once, for example '{instance}.db.example.com'")
     )]
     pub address: Option<String>,
 
@@ -150,7 +150,7 @@ impl Cluster {
     #[must_use]
     pub fn address_of(&self, instance: &str) -> Option<String> {
         let address = self.address.as_ref()?;
-        Some(address.replace(INSTANCE, instance))
+        Some(address.replace(INSTANCE_PLACEHOLDER, instance))
     }
 
     /// Returns the number of the cluster's first instance.
@@ -175,12 +175,12 @@ impl Cluster {
 impl PrivacyDataStoreSpec {
     /// Moves the cluster that matches `is_local` to the front of `clusters`. Returns `false` if
     /// none matches.
-    pub fn look_from(&mut self, here: impl Fn(&Cluster) -> bool) -> bool {
-        let found = self.clusters.iter().position(here);
-        if let Some(before) = found.and_then(|at| self.clusters.get_mut(..=at)) {
-            before.rotate_right(1);
+    pub fn set_local_cluster(&mut self, is_local: impl Fn(&Cluster) -> bool) -> bool {
+        let position = self.clusters.iter().position(is_local);
+        if let Some(prefix) = position.and_then(|index| self.clusters.get_mut(..=index)) {
+            prefix.rotate_right(1);
         }
-        found.is_some()
+        position.is_some()
     }
 
     /// Returns the local cluster, or `None` if `clusters` is empty.
@@ -197,10 +197,10 @@ impl PrivacyDataStoreSpec {
 
     /// Returns the cluster that runs `initdb`, or `None` unless the store spans several clusters.
     #[must_use]
-    pub fn founding_cluster(&self) -> Option<&Cluster> {
-        let several = self.clusters.len() > 1;
+    pub fn bootstrap_cluster(&self) -> Option<&Cluster> {
+        let multi_cluster = self.clusters.len() > 1;
         let first = self.clusters.iter().min_by_key(|cluster| cluster.first());
-        first.filter(|_| several)
+        first.filter(|_| multi_cluster)
     }
 
     /// Returns the placement in the local cluster.
@@ -227,8 +227,8 @@ impl PrivacyDataStoreSpec {
     /// Returns the desired number of instances across all clusters.
     #[must_use]
     pub fn instances_everywhere(&self) -> i32 {
-        let others = self.other_clusters().iter().flat_map(|c| &c.placement);
-        self.instances() + others.map(|p| p.instances).sum::<i32>()
+        let remote_placements = self.other_clusters().iter().flat_map(|c| &c.placement);
+        self.instances() + remote_placements.map(|p| p.instances).sum::<i32>()
     }
 }
 
@@ -236,32 +236,32 @@ impl PrivacyDataStore {
     /// Returns a copy of the store in which the last known remote instances are moved from
     /// `status.elsewhere` to `status.instances`.
     #[must_use]
-    pub fn seen_everywhere(&self) -> Self {
+    pub fn with_remote_instances(&self) -> Self {
         let mut store = self.clone();
         let Some(status) = &mut store.status else {
             return store;
         };
-        let agreed = status.configuration.as_ref();
-        let may_be: Vec<&str> = agreed
+        let configuration = status.configuration.as_ref();
+        let candidates: Vec<&str> = configuration
             .iter()
             .flat_map(|c| &c.may_be_primary)
             .map(String::as_str)
             .collect();
-        let is_of = |voter: &&str, name: &str| voter.split('/').next() == Some(name);
-        let elsewhere = status.elsewhere.iter().map(|far| InstanceStatus {
-            name: far.name.clone(),
-            region: far.region.clone(),
-            role: far.role,
-            ready: far.ready,
-            durable: far.durable,
-            commits_wait: far.commits_wait,
-            term: far.term,
-            system_identifier: far.system_identifier.clone(),
-            may_be_primary: agreed.map(|_| may_be.iter().any(|voter| is_of(voter, &far.name))),
+        let is_voter_of = |voter: &&str, name: &str| voter.split('/').next() == Some(name);
+        let remote_instances = status.elsewhere.iter().map(|remote| InstanceStatus {
+            name: remote.name.clone(),
+            region: remote.region.clone(),
+            role: remote.role,
+            ready: remote.ready,
+            durable: remote.durable,
+            commits_wait: remote.commits_wait,
+            term: remote.term,
+            system_identifier: remote.system_identifier.clone(),
+            may_be_primary: configuration.map(|_| candidates.iter().any(|voter| is_voter_of(voter, &remote.name))),
             ..InstanceStatus::default()
         });
-        let elsewhere: Vec<InstanceStatus> = elsewhere.collect();
-        status.instances.extend(elsewhere);
+        let remote_instances: Vec<InstanceStatus> = remote_instances.collect();
+        status.instances.extend(remote_instances);
         status.elsewhere.clear();
         store
     }

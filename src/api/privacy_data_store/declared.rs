@@ -61,15 +61,15 @@ pub const PERMITTED_GROUPS: [&str; 8] = [
 ];
 
 /// Returns the CEL rule that rejects membership in built-in roles other than [`PERMITTED_GROUPS`].
-fn permitted_groups() -> String {
-    let all = PERMITTED_GROUPS.map(|name| format!("'{name}'"));
+fn member_of_rule() -> String {
+    let quoted_names = PERMITTED_GROUPS.map(|name| format!("'{name}'"));
     format!(
         "self.all(r, r != 'postgres' && !r.startsWith('domicile') && (!r.startsWith('pg_') || r in [{}]))",
-        all.join(", ")
+        quoted_names.join(", ")
     )
 }
 
-fn refused_groups() -> String {
+fn member_of_message() -> String {
     format!(
         "memberOf cannot include PostgreSQL's or Domicile's built-in roles, except for {}: grant privileges on individual tables instead",
         PERMITTED_GROUPS.join(", ")
@@ -102,7 +102,7 @@ pub struct DeclaredRole {
     )]
     #[x_kube(
         merge_strategy = ListMerge::Set,
-        validation = Rule::new(permitted_groups()).message(Message::Message(refused_groups()))
+        validation = Rule::new(member_of_rule()).message(Message::Message(member_of_message()))
     )]
     pub member_of: Vec<String>,
 
@@ -132,8 +132,8 @@ pub fn fingerprint(spec: &PrivacyDataStoreSpec) -> Option<String> {
         role.member_of.sort();
     }
     roles.sort_by(|a, b| a.name.cmp(&b.name));
-    let all = json!([extensions, databases, roles]);
-    let digest = Sha256::digest(all.to_string().as_bytes());
+    let declarations = json!([extensions, databases, roles]);
+    let digest = Sha256::digest(declarations.to_string().as_bytes());
     Some(digest.iter().take(8).map(|b| format!("{b:02x}")).collect())
 }
 
@@ -141,32 +141,32 @@ pub fn fingerprint(spec: &PrivacyDataStoreSpec) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn spec(more: serde_json::Value) -> PrivacyDataStoreSpec {
+    fn spec(overrides: serde_json::Value) -> PrivacyDataStoreSpec {
         let mut spec = json!({ "residencyPolicyRef": { "name": "p" }, "placement": [], "storage": { "size": "1Gi" } });
-        let serde_json::Value::Object(more) = more else {
+        let serde_json::Value::Object(overrides) = overrides else {
             panic!("overrides must be a JSON object");
         };
-        spec.as_object_mut().unwrap().extend(more);
+        spec.as_object_mut().unwrap().extend(overrides);
         serde_json::from_value(spec).unwrap()
     }
 
     #[test]
-    fn only_what_is_declared_makes_a_difference() {
-        let of = |more| fingerprint(&spec(more));
-        assert_eq!(of(json!({})), None);
-        assert_eq!(of(json!({ "database": { "name": "x" } })), None);
-        let one = of(
+    fn fingerprint_depends_only_on_declarations_in_any_order() {
+        let fingerprint_of = |overrides| fingerprint(&spec(overrides));
+        assert_eq!(fingerprint_of(json!({})), None);
+        assert_eq!(fingerprint_of(json!({ "database": { "name": "x" } })), None);
+        let original = fingerprint_of(
             json!({ "databases": [{ "name": "a", "extensions": ["x", "y"] }, { "name": "b" }] }),
         );
-        let other = of(
+        let reordered = fingerprint_of(
             json!({ "databases": [{ "name": "b" }, { "name": "a", "extensions": ["y", "x"] }] }),
         );
-        assert!(one.is_some() && one == other);
+        assert!(original.is_some() && original == reordered);
         assert_ne!(
-            one,
-            of(json!({ "databases": [{ "name": "a" }, { "name": "b" }] }))
+            original,
+            fingerprint_of(json!({ "databases": [{ "name": "a" }, { "name": "b" }] }))
         );
-        assert_ne!(one, of(json!({ "database": { "extensions": ["x"] } })));
-        assert!(of(json!({ "roles": [{ "name": "a" }] })).is_some());
+        assert_ne!(original, fingerprint_of(json!({ "database": { "extensions": ["x"] } })));
+        assert!(fingerprint_of(json!({ "roles": [{ "name": "a" }] })).is_some());
     }
 }

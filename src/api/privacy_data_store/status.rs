@@ -8,7 +8,7 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::names::IN_BUCKET;
+use crate::names::BUCKET_WITNESS_UID_PREFIX;
 use crate::schema::{conditions_schema, date_time_schema};
 use crate::store_backup::{BackupStatus, RestoreRecord};
 
@@ -254,7 +254,7 @@ impl AgreedConfiguration {
     #[must_use]
     pub fn has_witness_in_bucket(&self) -> bool {
         let uid = self.witness.as_deref().and_then(|w| w.split_once('/'));
-        uid.is_some_and(|(_, uid)| uid.starts_with(IN_BUCKET))
+        uid.is_some_and(|(_, uid)| uid.starts_with(BUCKET_WITNESS_UID_PREFIX))
     }
 }
 

@@ -11,12 +11,12 @@ use crate::text;
 
 /// Regex for an index name or wildcard pattern. Like the regexes below, it is an allowlist that
 /// excludes control characters and the replacement character U+FFFD.
-const INDEX: &str = r"^[!$-*.0-9;=@\[\]^`a-{}~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}][!$-+\-.0-9;=@\[\]-{}~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]*$";
+const INDEX_NAME_PATTERN: &str = r"^[!$-*.0-9;=@\[\]^`a-{}~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}][!$-+\-.0-9;=@\[\]-{}~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]*$";
 /// Regex for a dot-separated field path in an index.
-const INDEX_FIELD: &str = r"^[ -\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+([.][ -\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+)*$";
-const COLLECTION: &str = r"^[ -#%-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+$";
+const INDEX_FIELD_PATTERN: &str = r"^[ -\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+([.][ -\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+)*$";
+const COLLECTION_NAME_PATTERN: &str = r"^[ -#%-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]+$";
 /// Regex for a dot-separated field path in a collection. No segment may start with `$`.
-const DOCUMENT_FIELD: &str = r"^[ -#%-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}][ -\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]*([.][ -#%-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}][ -\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]*)*$";
+const DOCUMENT_FIELD_PATTERN: &str = r"^[ -#%-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}][ -\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]*([.][ -#%-\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}][ -\-/-~\x{A0}-\x{FFFC}\x{10000}-\x{10FFFF}]*)*$";
 
 /// A rule that selects a data subject's documents in an index and defines how they are erased.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,7 +26,7 @@ pub struct IndexErasure {
     /// Name of the index, alias or data stream, or a wildcard pattern such as `orders-*`.
     #[schemars(
         length(min = 1, max = 255),
-        regex(pattern = INDEX)
+        regex(pattern = INDEX_NAME_PATTERN)
     )]
     pub index: String,
 
@@ -41,7 +41,7 @@ pub struct IndexErasure {
     /// several types of documents, as in `{type: customer}`.
     #[serde(
         default,
-        deserialize_with = "text::each",
+        deserialize_with = "text::int_or_string_map",
         skip_serializing_if = "BTreeMap::is_empty"
     )]
     #[schemars(schema_with = "only_schema")]
@@ -54,7 +54,7 @@ pub struct IndexErasure {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(
         length(min = 1, max = 255),
-        regex(pattern = INDEX_FIELD)
+        regex(pattern = INDEX_FIELD_PATTERN)
     )]
     pub take_out: Option<String>,
 }
@@ -86,7 +86,7 @@ pub struct OpenSearchTarget {
 )]
 pub struct CollectionErasure {
     /// Name of the MongoDB collection.
-    #[schemars(length(min = 1, max = 255), regex(pattern = COLLECTION))]
+    #[schemars(length(min = 1, max = 255), regex(pattern = COLLECTION_NAME_PATTERN))]
     pub collection: String,
 
     /// Map from field name to identifier name, such as `{author._id: customerId}`. The rule selects the documents in which every listed
@@ -100,7 +100,7 @@ pub struct CollectionErasure {
     /// holds several types of documents, as in `{type: customer}`.
     #[serde(
         default,
-        deserialize_with = "text::each",
+        deserialize_with = "text::int_or_string_map",
         skip_serializing_if = "BTreeMap::is_empty"
     )]
     #[schemars(schema_with = "only_schema")]
@@ -115,7 +115,7 @@ pub struct CollectionErasure {
         inner(
             length(min = 1, max = 255),
             regex(
-                pattern = DOCUMENT_FIELD
+                pattern = DOCUMENT_FIELD_PATTERN
             )
         )
     )]
@@ -129,7 +129,7 @@ pub struct CollectionErasure {
     #[schemars(
         length(min = 1, max = 255),
         regex(
-            pattern = DOCUMENT_FIELD
+            pattern = DOCUMENT_FIELD_PATTERN
         )
     )]
     pub take_out: Option<String>,

@@ -50,13 +50,13 @@ impl IdentifierRequirements {
 
     /// Groups rules with equal keys as alternatives. Each item is a rule's grouping key, collection
     /// and `where` map.
-    fn grouped<'r, Key: PartialEq>(
+    fn from_keyed_rules<'r, Key: PartialEq>(
         rules: impl Iterator<Item = (Key, &'r String, &'r BTreeMap<String, String>)>,
     ) -> Self {
         let mut groups: Vec<(Key, RuleGroup)> = Vec::new();
         for (key, collection, conditions) in rules {
             let names = conditions.values().cloned().collect();
-            if let Some((_, group)) = groups.iter_mut().find(|(known, _)| *known == key) {
+            if let Some((_, group)) = groups.iter_mut().find(|(group_key, _)| *group_key == key) {
                 group.alternatives.insert(names);
                 continue;
             }
@@ -71,16 +71,16 @@ impl IdentifierRequirements {
         }
     }
 
-    fn of_tables(rules: &[TableErasure], default_schema: &str) -> Self {
-        Self::grouped(rules.iter().map(|rule| {
-            let rest = TableErasure {
+    fn from_table_rules(rules: &[TableErasure], default_schema: &str) -> Self {
+        Self::from_keyed_rules(rules.iter().map(|rule| {
+            let normalized = TableErasure {
                 table: String::new(),
                 columns: BTreeMap::new(),
                 compare: Vec::new(),
-                clear_columns: super::sorted(rule.clear_columns.clone()),
+                clear_columns: super::sorted_unique(rule.clear_columns.clone()),
                 ..rule.clone()
             };
-            let key = (split_or(default_schema, &rule.table), rest);
+            let key = (split_or(default_schema, &rule.table), normalized);
             (key, &rule.table, &rule.columns)
         }))
     }
@@ -97,18 +97,18 @@ impl IdentifierRequirements {
             let lacking: BTreeSet<Vec<&str>> = lacking.collect();
             (!lacking.contains(&Vec::new())).then_some(lacking)
         });
-        let (certain, choices): (Vec<_>, Vec<_>) = unmet.partition(|lacking| lacking.len() == 1);
+        let (mandatory, choices): (Vec<_>, Vec<_>) = unmet.partition(|lacking| lacking.len() == 1);
         // Identifiers without an alternative are reported first, because they may satisfy the other groups as well.
-        let certain: BTreeSet<&str> = certain.into_iter().flatten().flatten().collect();
-        let options = if certain.is_empty() {
+        let mandatory: BTreeSet<&str> = mandatory.into_iter().flatten().flatten().collect();
+        let options = if mandatory.is_empty() {
             choices.into_iter().next()?
         } else {
-            [Vec::from_iter(certain)].into()
+            [Vec::from_iter(mandatory)].into()
         };
-        let described: Vec<String> = options.iter().map(|names| names.join(" and ")).collect();
+        let descriptions: Vec<String> = options.iter().map(|names| names.join(" and ")).collect();
         Some(MissingIdentifiers {
             first: (*options.first()?.first()?).to_owned(),
-            description: described.join(" or "),
+            description: descriptions.join(" or "),
         })
     }
 
@@ -143,19 +143,19 @@ impl<Store> System<Store> {
     #[must_use]
     pub fn requirements(&self) -> IdentifierRequirements {
         match self {
-            Self::PostgreSql { erase, .. } => IdentifierRequirements::of_tables(erase, "public"),
+            Self::PostgreSql { erase, .. } => IdentifierRequirements::from_table_rules(erase, "public"),
             // The default database is unknown here, because only the target's URL names it.
-            Self::MySql { erase } => IdentifierRequirements::of_tables(erase, ""),
-            Self::MongoDb { erase } => IdentifierRequirements::grouped(erase.iter().map(|rule| {
+            Self::MySql { erase } => IdentifierRequirements::from_table_rules(erase, ""),
+            Self::MongoDb { erase } => IdentifierRequirements::from_keyed_rules(erase.iter().map(|rule| {
                 let key = CollectionErasure {
                     fields: BTreeMap::new(),
-                    clear_fields: super::sorted(rule.clear_fields.clone()),
+                    clear_fields: super::sorted_unique(rule.clear_fields.clone()),
                     ..rule.clone()
                 };
                 (key, &rule.collection, &rule.fields)
             })),
             Self::OpenSearch { erase } => {
-                IdentifierRequirements::grouped(erase.iter().map(|rule| {
+                IdentifierRequirements::from_keyed_rules(erase.iter().map(|rule| {
                     let key = IndexErasure {
                         fields: BTreeMap::new(),
                         ..rule.clone()
@@ -179,7 +179,7 @@ mod tests {
 
     use super::*;
 
-    fn missing(kind: &str, rules: &Value, given: &[&str]) -> Option<String> {
+    fn describe_missing(kind: &str, rules: &Value, given: &[&str]) -> Option<String> {
         let system = json!({"type": kind, "erase": rules, "keys": rules});
         let system: System<()> = serde_json::from_value(system).unwrap();
         let missing = system.requirements().missing(|name| given.contains(&name));
@@ -198,17 +198,17 @@ mod tests {
                 {key: "customer", "where": {"id": "id", "site": "site"}},
                 {key: "customer", "where": {"email": "email"}},
             ]);
-            assert_eq!(missing(kind, &rules, &["email"]), None);
-            assert_eq!(missing(kind, &rules, &["id", "site"]), None);
-            assert_eq!(missing(kind, &rules, &["id"]).unwrap(), "email or site");
-            assert_eq!(missing(kind, &rules, &[]).unwrap(), "email or id and site");
+            assert_eq!(describe_missing(kind, &rules, &["email"]), None);
+            assert_eq!(describe_missing(kind, &rules, &["id", "site"]), None);
+            assert_eq!(describe_missing(kind, &rules, &["id"]).unwrap(), "email or site");
+            assert_eq!(describe_missing(kind, &rules, &[]).unwrap(), "email or id and site");
         }
         let spelled_differently = json!([
             {"table": "customer", "where": {"id": "id"}, "clearColumns": ["a", "b"]},
             {"table": "public.customer", "where": {"email": "email"}, "clearColumns": ["b", "a"],
              "compare": [{"column": "email", "like": "AnyCase"}]},
         ]);
-        assert_eq!(missing("PostgreSQL", &spelled_differently, &["id"]), None);
+        assert_eq!(describe_missing("PostgreSQL", &spelled_differently, &["id"]), None);
     }
 
     #[test]
@@ -223,10 +223,10 @@ mod tests {
             let fields = other.as_object_mut().unwrap();
             fields.extend(difference.as_object().unwrap().clone());
             let rules = json!([{"table": "customer", "where": {"id": "id"}}, other]);
-            assert_eq!(missing("PostgreSQL", &rules, &["id"]).unwrap(), "email");
-            assert_eq!(missing("PostgreSQL", &rules, &[]).unwrap(), "email and id");
+            assert_eq!(describe_missing("PostgreSQL", &rules, &["id"]).unwrap(), "email");
+            assert_eq!(describe_missing("PostgreSQL", &rules, &[]).unwrap(), "email and id");
         }
         let keys = json!(["session:{id}", "session:{email}"]);
-        assert_eq!(missing("Redis", &keys, &["email"]).unwrap(), "id");
+        assert_eq!(describe_missing("Redis", &keys, &["email"]).unwrap(), "id");
     }
 }

@@ -44,7 +44,7 @@ pub struct TableErasure {
     /// ID column refers to several entity types, as in `{item_type: User}`.
     #[serde(
         default,
-        deserialize_with = "text::each",
+        deserialize_with = "text::int_or_string_map",
         skip_serializing_if = "BTreeMap::is_empty"
     )]
     #[schemars(schema_with = "only_schema")]
@@ -116,7 +116,7 @@ pub struct Comparison {
     /// and treats equivalent Unicode forms (NFC and NFD) as equal. `AnyCase`, for email addresses, works like `Text` but also ignores
     /// letter case and trims the column value. `Code`, for customer or card numbers, works like `AnyCase` but also ignores spaces and
     /// hyphens within the value. `Telephone` compares only the digits of phone numbers.
-    pub like: Likeness,
+    pub like: ComparisonMode,
 
     /// Country calling code to assume for phone numbers in national format. For example, with `"49"`, 0151 234 matches +49 151 234. Only
     /// for the mode `Telephone`. If unset, a number in national format does not match one in international format.
@@ -127,7 +127,7 @@ pub struct Comparison {
 
 /// How a column is compared with an identifier.
 #[derive(JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Likeness {
+pub enum ComparisonMode {
     /// Compares character by character.
     Exact,
     /// Ignores whitespace around the identifier and the Unicode normalization form. This is the default.

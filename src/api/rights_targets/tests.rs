@@ -3,7 +3,7 @@
 use super::*;
 
 /// A [`System`] for targets that are not stores.
-type OfNoStore = System<()>;
+type ExternalSystem = System<()>;
 
 #[test]
 fn each_table_needs_the_identifiers_of_its_columns() {
@@ -15,7 +15,7 @@ fn each_table_needs_the_identifiers_of_its_columns() {
             .collect(),
         ..TableErasure::default()
     };
-    let system = OfNoStore::PostgreSql {
+    let system = ExternalSystem::PostgreSql {
         store: None,
         erase: vec![
             table("customers", &[("id", "customerId")]),
@@ -32,7 +32,7 @@ fn each_table_needs_the_identifiers_of_its_columns() {
 #[test]
 fn each_index_needs_the_identifiers_of_its_fields() {
     let fields = [("to", "email"), ("from", "email"), ("id", "customerId")];
-    let system = OfNoStore::OpenSearch {
+    let system = ExternalSystem::OpenSearch {
         erase: vec![IndexErasure {
             index: "mails".into(),
             fields: fields.map(|(f, i)| (f.into(), i.into())).into(),
@@ -44,7 +44,7 @@ fn each_index_needs_the_identifiers_of_its_fields() {
 
 #[test]
 fn each_key_needs_its_placeholders() {
-    let system = OfNoStore::Redis {
+    let system = ExternalSystem::Redis {
         keys: vec![
             "s:{customerId}:*".into(),
             "{b}:x:{a}".into(),
@@ -66,13 +66,13 @@ fn each_key_needs_its_placeholders() {
 
 /// Workers of other releases read the same format.
 #[test]
-fn what_workers_are_told_has_the_form_that_it_always_had() {
+fn worker_configuration_format_is_stable() {
     let secret = json!({ "secretKeyRef": { "name": "s", "key": "k" } });
     let rule = json!([{ "table": "t", "where": { "id": "id" } }]);
     let collection = json!([{ "collection": "c", "where": { "id": "id" } }]);
     let index = json!([{ "index": "i", "where": { "id": "id" } }]);
     let topics = json!([{ "name": "t", "erasedBy": "Tombstone", "key": "k-{id}" }]);
-    for (kind, block, told) in [
+    for (kind, settings, expected) in [
         (
             "PostgreSQL",
             json!({ "urlFrom": secret, "erase": rule }),
@@ -121,14 +121,14 @@ fn what_workers_are_told_has_the_form_that_it_always_had() {
         ),
     ] {
         let mut target = json!({ "name": "t", "type": kind, "region": "r" });
-        target[kind.to_lowercase()] = block;
+        target[kind.to_lowercase()] = settings;
         let target: Target = serde_json::from_value(target).unwrap();
-        let all = [target.clone()];
-        let system: OfNoStore = target.system(None, &all).unwrap();
-        let mut told = told;
-        told["type"] = kind.into();
-        assert_eq!(serde_json::to_value(&system).unwrap(), told, "{kind}");
-        assert_eq!(serde_json::from_value::<OfNoStore>(told).unwrap(), system);
+        let targets = [target.clone()];
+        let system: ExternalSystem = target.system(None, &targets).unwrap();
+        let mut expected = expected;
+        expected["type"] = kind.into();
+        assert_eq!(serde_json::to_value(&system).unwrap(), expected, "{kind}");
+        assert_eq!(serde_json::from_value::<ExternalSystem>(expected).unwrap(), system);
         assert_eq!(
             (system.name(), system.required()),
             (kind, vec!["id".to_owned()])

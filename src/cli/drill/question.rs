@@ -20,7 +20,7 @@ pub(super) fn costs(store: &PrivacyDataStore, args: &DrillArgs) -> String {
     );
     let primary = primary::current(store).map_or_else(String::new, |l| format!(" {}", l.name));
     let fault = args.fault();
-    let lasts = fault.lasts().unwrap_or_default().as_secs();
+    let lasts = fault.duration().unwrap_or_default().as_secs();
     let done = match fault.kind {
         FaultKind::PodKilled => format!("the pod of the primary{primary} is killed"),
         FaultKind::HandOver => format!("a switchover from the primary{primary} is requested"),

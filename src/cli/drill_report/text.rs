@@ -7,7 +7,7 @@ use super::story::{self, Story, grouped};
 use super::wording::CURRENT;
 use crate::cli::requests::page::Page;
 use crate::cli::status::columns;
-use domicile_api::drill_record::CopyPlace;
+use domicile_api::drill_record::InstanceLocation;
 use domicile_api::failover_drill::{DrillVerdict, FaultKind};
 use domicile_operator::drills::status;
 use domicile_rules::drill::reports::CheckedReport;
@@ -128,7 +128,7 @@ fn draw(page: &mut Page, course: &Course<'_>, fault: FaultKind) {
     }
 }
 
-fn places(page: &mut Page, copies: &[CopyPlace]) {
+fn places(page: &mut Page, copies: &[InstanceLocation]) {
     if copies.is_empty() {
         return;
     }

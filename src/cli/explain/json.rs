@@ -16,7 +16,7 @@ use domicile_rules::whatif::{Commits, Forecast, Voter, configuration};
 /// Returns the explanation of a store. `quorum` is null and `scenarios` is empty until the
 /// instances have formed a quorum.
 pub(super) fn explanation(store: &PrivacyDataStore) -> Value {
-    let store = &store.seen_everywhere();
+    let store = &store.with_remote_instances();
     let status = store.status.clone().unwrap_or_default();
     let agreed = configuration(store);
     let conditions: Vec<Value> = status

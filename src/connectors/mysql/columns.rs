@@ -7,7 +7,7 @@
 use mysql_async::Value;
 
 use super::quote;
-use domicile_api::rights_targets::{Comparison, Likeness};
+use domicile_api::rights_targets::{Comparison, ComparisonMode};
 use domicile_erasure::written::{numeric, spellings, uuid};
 use domicile_ledger::spelling::trim;
 
@@ -168,7 +168,7 @@ fn shortest(number: &str) -> String {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Comparing {
     pub kind: Kind,
-    like: Likeness,
+    like: ComparisonMode,
     country: Option<String>,
 }
 
@@ -177,11 +177,11 @@ impl Comparing {
     /// not apply to the column type, whose values already compare equal in any formatting.
     #[must_use]
     pub fn new(kind: Kind, comparison: Option<&Comparison>) -> Option<Self> {
-        let like = comparison.map_or_else(Likeness::default, |c| c.like);
+        let like = comparison.map_or_else(ComparisonMode::default, |c| c.like);
         let fits = match like {
-            Likeness::Exact | Likeness::Text => true,
-            Likeness::AnyCase => kind.is_text(),
-            Likeness::Code | Likeness::Telephone => !matches!(kind, Kind::Uuid | Kind::UuidBytes),
+            ComparisonMode::Exact | ComparisonMode::Text => true,
+            ComparisonMode::AnyCase => kind.is_text(),
+            ComparisonMode::Code | ComparisonMode::Telephone => !matches!(kind, Kind::Uuid | Kind::UuidBytes),
         };
         fits.then(|| Self {
             kind,
@@ -196,7 +196,7 @@ impl Comparing {
     pub fn values(&self, identifier: &str) -> Vec<String> {
         let is_text = self.kind.is_text();
         let spellings = spellings(self.like, is_text, self.country.as_deref(), identifier);
-        let exact = self.like == Likeness::Exact && !is_text && self.kind != Kind::UuidBytes;
+        let exact = self.like == ComparisonMode::Exact && !is_text && self.kind != Kind::UuidBytes;
         let written = spellings.iter().flat_map(|s| self.kind.written(s));
         let written = written.filter(|w| !exact || w.eq_ignore_ascii_case(identifier));
         let mut all: Vec<String> = written.map(|w| self.reduced(w)).collect();
@@ -216,10 +216,10 @@ impl Comparing {
     fn reduced(&self, text: String) -> String {
         match self.like {
             _ if !self.kind.is_text() => text,
-            Likeness::Exact | Likeness::Text => text,
-            Likeness::AnyCase => text.trim_matches(' ').to_lowercase(),
-            Likeness::Code => text.replace([' ', '-'], "").to_lowercase(),
-            Likeness::Telephone => {
+            ComparisonMode::Exact | ComparisonMode::Text => text,
+            ComparisonMode::AnyCase => text.trim_matches(' ').to_lowercase(),
+            ComparisonMode::Code => text.replace([' ', '-'], "").to_lowercase(),
+            ComparisonMode::Telephone => {
                 let dialled = text.replace("(0)", "");
                 let counts = |c: &char| c.is_ascii_digit() || *c == '+';
                 dialled.chars().filter(counts).collect()
@@ -230,13 +230,13 @@ impl Comparing {
     /// Returns whether the comparison can use an index on the column.
     #[must_use]
     pub fn is_plain(&self) -> bool {
-        !self.kind.is_text() || matches!(self.like, Likeness::Exact | Likeness::Text)
+        !self.kind.is_text() || matches!(self.like, ComparisonMode::Exact | ComparisonMode::Text)
     }
 
     /// Returns whether the comparison needs `REGEXP_REPLACE` on the server.
     #[must_use]
     pub fn needs_patterns(&self) -> bool {
-        self.kind.is_text() && self.like == Likeness::Telephone
+        self.kind.is_text() && self.like == ComparisonMode::Telephone
     }
 
     /// Returns the SQL condition that selects candidate rows for `values`, with its parameters.
@@ -248,11 +248,11 @@ impl Comparing {
         let text = format!("CONVERT({column} USING utf8mb4)");
         let (held, placeholder) = match self.like {
             _ if self.is_plain() => (column.to_owned(), self.kind.placeholder()),
-            Likeness::Code => (
+            ComparisonMode::Code => (
                 format!("LOWER(REPLACE(REPLACE({text}, ' ', ''), '-', ''))"),
                 "?".into(),
             ),
-            Likeness::Telephone => (
+            ComparisonMode::Telephone => (
                 format!("REGEXP_REPLACE({text}, '[(]0[)]|[^0-9+]', '')"),
                 "?".into(),
             ),
@@ -335,11 +335,11 @@ mod tests {
         }
     }
 
-    fn comparing(kind: Kind, like: Likeness) -> Comparing {
+    fn comparing(kind: Kind, like: ComparisonMode) -> Comparing {
         let comparison = Comparison {
             column: "c".into(),
             like,
-            country_code: (like == Likeness::Telephone).then(|| "49".to_owned()),
+            country_code: (like == ComparisonMode::Telephone).then(|| "49".to_owned()),
         };
         Comparing::new(kind, Some(&comparison)).unwrap()
     }
@@ -404,15 +404,15 @@ mod tests {
             let held = comparing.held(&Value::Bytes(column.as_bytes().to_vec()));
             comparing.values(identifier).contains(&held.unwrap())
         };
-        assert!(has(Likeness::Text, "Ada", " Ada"));
-        assert!(!has(Likeness::Text, "ada", "Ada"));
-        assert!(!has(Likeness::Text, "Ada ", "Ada"));
-        assert!(has(Likeness::AnyCase, " ADA", "ada "));
-        assert!(!has(Likeness::AnyCase, "àda", "ada"));
-        assert!(has(Likeness::Code, "ab-12 3", "AB123"));
-        assert!(has(Likeness::Telephone, "0151/234567", "+49 151 234567"));
-        assert!(!has(Likeness::Telephone, "0152/234567", "+49 151 234567"));
-        assert!(comparing(text(), Likeness::Code).values("-").is_empty());
+        assert!(has(ComparisonMode::Text, "Ada", " Ada"));
+        assert!(!has(ComparisonMode::Text, "ada", "Ada"));
+        assert!(!has(ComparisonMode::Text, "Ada ", "Ada"));
+        assert!(has(ComparisonMode::AnyCase, " ADA", "ada "));
+        assert!(!has(ComparisonMode::AnyCase, "àda", "ada"));
+        assert!(has(ComparisonMode::Code, "ab-12 3", "AB123"));
+        assert!(has(ComparisonMode::Telephone, "0151/234567", "+49 151 234567"));
+        assert!(!has(ComparisonMode::Telephone, "0152/234567", "+49 151 234567"));
+        assert!(comparing(text(), ComparisonMode::Code).values("-").is_empty());
     }
 
     #[test]
@@ -433,11 +433,11 @@ mod tests {
     #[test]
     fn a_condition_has_constants_of_the_columns_type() {
         let (sql, parameters) =
-            comparing(text(), Likeness::Text).condition("t0.`c`", &["a".into()]);
+            comparing(text(), ComparisonMode::Text).condition("t0.`c`", &["a".into()]);
         let expected = "t0.`c` IN (CONVERT(? USING latin1) COLLATE latin1_swedish_ci)";
         assert_eq!(sql, expected);
         assert_eq!(parameters, [Value::Bytes(b"a".to_vec())]);
-        let number = comparing(Kind::Integer { unsigned: false }, Likeness::Text);
+        let number = comparing(Kind::Integer { unsigned: false }, ComparisonMode::Text);
         let (sql, parameters) = number.condition("c", &["1".into(), "2".into()]);
         assert_eq!(sql, "c IN (?, ?, ?, ?, ?, ?, ?, ?)");
         assert_eq!(parameters[0], Value::Int(1));

@@ -6,13 +6,13 @@
 use super::statements::quote;
 use super::values::Kind;
 use crate::written::spellings;
-use domicile_api::rights_targets::{Comparison, Likeness};
+use domicile_api::rights_targets::{Comparison, ComparisonMode};
 
 /// How a column is compared with an identifier.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Comparing {
     pub kind: Kind,
-    like: Likeness,
+    like: ComparisonMode,
     country: Option<String>,
     /// The quoted name of the column's collation, unless it is the database default.
     collation: Option<String>,
@@ -27,12 +27,12 @@ impl Comparing {
         comparison: Option<&Comparison>,
         collation: Option<String>,
     ) -> Option<Self> {
-        let like = comparison.map_or_else(Likeness::default, |c| c.like);
+        let like = comparison.map_or_else(ComparisonMode::default, |c| c.like);
         let fits = match like {
-            Likeness::Exact | Likeness::Text => true,
-            Likeness::AnyCase => kind.is_text(),
+            ComparisonMode::Exact | ComparisonMode::Text => true,
+            ComparisonMode::AnyCase => kind.is_text(),
             // A code or a phone number can be stored in a numeric column.
-            Likeness::Code | Likeness::Telephone => kind != Kind::Uuid,
+            ComparisonMode::Code | ComparisonMode::Telephone => kind != Kind::Uuid,
         };
         fits.then(|| Self {
             like,
@@ -49,7 +49,7 @@ impl Comparing {
         let is_text = self.kind.is_text();
         let country = self.country.as_deref();
         let spellings = spellings(self.like, is_text, country, identifier);
-        let exact = self.like == Likeness::Exact && !is_text;
+        let exact = self.like == ComparisonMode::Exact && !is_text;
         let written = spellings.iter().filter_map(|s| self.kind.written(s));
         written
             .filter(|w| !exact || w.eq_ignore_ascii_case(identifier))
@@ -75,13 +75,13 @@ impl Comparing {
         }
         let text = format!("{column}::pg_catalog.text");
         let held = match self.like {
-            Likeness::Telephone => format!("pg_catalog.regexp_replace({text}, {NOT_A_DIGIT})"),
-            Likeness::Code => {
+            ComparisonMode::Telephone => format!("pg_catalog.regexp_replace({text}, {NOT_A_DIGIT})"),
+            ComparisonMode::Code => {
                 format!("pg_catalog.lower(pg_catalog.translate({text}, {SEPARATORS}))")
             }
             _ => format!("pg_catalog.lower(pg_catalog.btrim({text}))"),
         };
-        let value = if self.like == Likeness::Telephone {
+        let value = if self.like == ComparisonMode::Telephone {
             value.to_owned()
         } else {
             // Lowercase by the column's collation, which may differ from the database's.
@@ -104,8 +104,8 @@ impl Comparing {
         };
         match self.like {
             _ if self.is_plain() => name,
-            Likeness::Telephone => format!("regexp_replace({text}, {NOT_A_DIGIT})"),
-            Likeness::Code => format!("lower(translate({text}, {SEPARATORS}))"),
+            ComparisonMode::Telephone => format!("regexp_replace({text}, {NOT_A_DIGIT})"),
+            ComparisonMode::Code => format!("lower(translate({text}, {SEPARATORS}))"),
             _ => format!("lower(btrim({text}))"),
         }
     }
@@ -114,7 +114,7 @@ impl Comparing {
     /// sufficient.
     #[must_use]
     pub fn is_plain(&self) -> bool {
-        !self.kind.is_text() || matches!(self.like, Likeness::Exact | Likeness::Text)
+        !self.kind.is_text() || matches!(self.like, ComparisonMode::Exact | ComparisonMode::Text)
     }
 }
 
@@ -128,11 +128,11 @@ const SEPARATORS: &str = "' -', ''";
 mod tests {
     use super::*;
 
-    fn comparing(kind: Kind, like: Likeness) -> Comparing {
+    fn comparing(kind: Kind, like: ComparisonMode) -> Comparing {
         let comparison = Comparison {
             column: "c".into(),
             like,
-            country_code: (like == Likeness::Telephone).then(|| "49".to_owned()),
+            country_code: (like == ComparisonMode::Telephone).then(|| "49".to_owned()),
         };
         Comparing::new(kind, Some(&comparison), None).unwrap()
     }
@@ -140,34 +140,34 @@ mod tests {
     #[test]
     fn a_column_is_compared_as_the_workflow_says() {
         for (like, identifier, values) in [
-            (Likeness::Exact, " Ab ", vec![" Ab "]),
-            (Likeness::Text, " Ab ", vec![" Ab ", "Ab"]),
-            (Likeness::AnyCase, " Ab ", vec!["Ab"]),
-            (Likeness::Code, " Ab-1 ", vec!["Ab1"]),
-            (Likeness::Telephone, "n/a", vec![]),
+            (ComparisonMode::Exact, " Ab ", vec![" Ab "]),
+            (ComparisonMode::Text, " Ab ", vec![" Ab ", "Ab"]),
+            (ComparisonMode::AnyCase, " Ab ", vec!["Ab"]),
+            (ComparisonMode::Code, " Ab-1 ", vec!["Ab1"]),
+            (ComparisonMode::Telephone, "n/a", vec![]),
         ] {
             assert_eq!(comparing(Kind::Text, like).values(identifier), values);
         }
         let number = |like, text| comparing(Kind::Integer, like).values(text);
-        assert_eq!(number(Likeness::Text, " 012"), ["12"]);
-        assert_eq!(number(Likeness::Exact, " 012"), [""; 0]);
-        assert_eq!(number(Likeness::Exact, "12"), ["12"]);
+        assert_eq!(number(ComparisonMode::Text, " 012"), ["12"]);
+        assert_eq!(number(ComparisonMode::Exact, " 012"), [""; 0]);
+        assert_eq!(number(ComparisonMode::Exact, "12"), ["12"]);
         let uuid = "550E8400-E29B-41D4-A716-446655440000";
-        let exact = comparing(Kind::Uuid, Likeness::Exact);
+        let exact = comparing(Kind::Uuid, ComparisonMode::Exact);
         assert_eq!(exact.values(uuid), [uuid.to_lowercase()]);
         assert_eq!(exact.values(&uuid.replace('-', "")), [""; 0]);
         // With its trailing space, the value would also match identifiers that have none.
-        let padded = comparing(Kind::Padded, Likeness::Text);
+        let padded = comparing(Kind::Padded, ComparisonMode::Text);
         assert_eq!(padded.values("a "), ["a"]);
     }
 
     #[test]
     fn a_number_is_like_its_value_only() {
         for (kind, like) in [
-            (Kind::Uuid, Likeness::AnyCase),
-            (Kind::Uuid, Likeness::Code),
-            (Kind::Uuid, Likeness::Telephone),
-            (Kind::Integer, Likeness::AnyCase),
+            (Kind::Uuid, ComparisonMode::AnyCase),
+            (Kind::Uuid, ComparisonMode::Code),
+            (Kind::Uuid, ComparisonMode::Telephone),
+            (Kind::Integer, ComparisonMode::AnyCase),
         ] {
             let comparison = Comparison {
                 column: "c".into(),
@@ -181,28 +181,28 @@ mod tests {
     #[test]
     fn a_telephone_number_may_be_kept_as_a_number() {
         for kind in [Kind::Integer, Kind::Numeric] {
-            let phone = comparing(kind.clone(), Likeness::Telephone);
+            let phone = comparing(kind.clone(), ComparisonMode::Telephone);
             for number in ["+49 (0)1512 3456789", "01512 3456789"] {
                 assert_eq!(phone.values(number), ["4915123456789"]);
             }
             assert_eq!(phone.values("1512 3456789"), [""; 0]);
             assert!(phone.is_plain());
-            assert_eq!(comparing(kind, Likeness::Code).values("12-3 45"), ["12345"]);
+            assert_eq!(comparing(kind, ComparisonMode::Code).values("12-3 45"), ["12345"]);
         }
     }
 
     #[test]
     fn an_index_is_made_on_what_is_compared() {
         let key = |kind, like| comparing(kind, like).index_key("No");
-        assert_eq!(key(Kind::Text, Likeness::Text), "\"No\"");
-        assert_eq!(key(Kind::Text, Likeness::AnyCase), "lower(btrim(\"No\"))");
+        assert_eq!(key(Kind::Text, ComparisonMode::Text), "\"No\"");
+        assert_eq!(key(Kind::Text, ComparisonMode::AnyCase), "lower(btrim(\"No\"))");
         assert_eq!(
-            key(Kind::CaseInsensitive("x".into()), Likeness::Code),
+            key(Kind::CaseInsensitive("x".into()), ComparisonMode::Code),
             "lower(translate(\"No\"::text, ' -', ''))"
         );
         // `citext` ignores case but not spaces, so it needs the expression too.
         assert_eq!(
-            key(Kind::CaseInsensitive("x".into()), Likeness::AnyCase),
+            key(Kind::CaseInsensitive("x".into()), ComparisonMode::AnyCase),
             "lower(btrim(\"No\"::text))"
         );
     }

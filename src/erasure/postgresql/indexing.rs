@@ -120,13 +120,13 @@ mod tests {
     use super::super::rules::Column;
     use super::super::values::Kind;
     use super::*;
-    use domicile_api::rights_targets::{Comparison, Likeness};
+    use domicile_api::rights_targets::{Comparison, ComparisonMode};
 
     #[test]
     fn an_index_is_made_on_what_is_compared() {
         let any_case = Comparison {
             column: "mail".into(),
-            like: Likeness::AnyCase,
+            like: ComparisonMode::AnyCase,
             country_code: None,
         };
         let column = |name: &str, kind, comparison| Column {

@@ -38,7 +38,7 @@ use super::{PostgreSql, following, limit_within, statements};
 use crate::coverage;
 use crate::kinds::plain;
 use domicile_api::names::DECLARED_MARK;
-use domicile_api::privacy_data_store::REWRITTEN_UP_TO;
+use domicile_api::privacy_data_store::MAX_TABLE_REWRITE_BYTES;
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::{Finding, Severity};
 
@@ -81,7 +81,7 @@ impl PostgreSql {
                 all.push(Finding::new(Severity::Blocking, detail));
             }
         }
-        let large = seen.listed.iter().filter(|t| t.bytes > REWRITTEN_UP_TO);
+        let large = seen.listed.iter().filter(|t| t.bytes > MAX_TABLE_REWRITE_BYTES);
         let large = large.map(|t| t.name.clone()).collect();
         let found = findings::findings(&seen, &self.rules);
         all.extend(found.findings);

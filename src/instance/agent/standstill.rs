@@ -78,7 +78,7 @@ impl Agent {
         if self.completed_freeze.as_ref() == Some(&request) {
             return None;
         }
-        let remaining = request.left(Timestamp::now())?;
+        let remaining = request.remaining(Timestamp::now())?;
         let now = boottime_ms();
         let lease = self.postgres.server.lease_deadline();
         Some(ActiveFreeze {

@@ -4,7 +4,7 @@
 //! storage that holds the votes. The witness's ID is `witness/UID`. A recreated volume or witness
 //! object therefore never passes for its predecessor.
 
-pub use domicile_api::names::IN_BUCKET;
+pub use domicile_api::names::BUCKET_WITNESS_UID_PREFIX;
 
 const WITNESS_NAME: &str = "witness";
 
@@ -33,7 +33,7 @@ pub fn is_witness(voter: &str) -> bool {
 pub fn is_in_bucket(witness: &str) -> bool {
     witness
         .split_once('/')
-        .is_some_and(|(_, uid)| uid.starts_with(IN_BUCKET))
+        .is_some_and(|(_, uid)| uid.starts_with(BUCKET_WITNESS_UID_PREFIX))
 }
 
 /// Returns the instance name of a voter ID.

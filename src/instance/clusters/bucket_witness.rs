@@ -17,7 +17,7 @@ use tokio::time::interval;
 use tracing::{info, warn};
 use uuid::Uuid;
 
-use crate::agent::voter_names::IN_BUCKET;
+use crate::agent::voter_names::BUCKET_WITNESS_UID_PREFIX;
 use crate::apiserver::store_view::WitnessStorage;
 use domicile_backup::bucket::BackupBucket;
 use domicile_backup::place::BackupSecret;
@@ -167,7 +167,7 @@ async fn read_or_create(bucket: &BackupBucket) -> anyhow::Result<ConfigMap> {
         // The first reader creates the object. After a deletion, it returns with a new UID, as a
         // different voter.
         let mut created = ConfigMap::default();
-        created.metadata.uid = Some(format!("{IN_BUCKET}{}", Uuid::new_v4()));
+        created.metadata.uid = Some(format!("{BUCKET_WITNESS_UID_PREFIX}{}", Uuid::new_v4()));
         let text = serde_json::to_vec(&created)?;
         bucket.compare_and_swap(WITNESS_OBJECT, None, text).await?;
     }
@@ -187,7 +187,7 @@ impl WitnessStorage for BucketWitness {
     fn replace(&self, mut object: ConfigMap) -> BoxFuture<'_, anyhow::Result<bool>> {
         async move {
             let uid = object.metadata.uid.as_deref();
-            if !uid.is_some_and(|uid| uid.starts_with(IN_BUCKET)) {
+            if !uid.is_some_and(|uid| uid.starts_with(BUCKET_WITNESS_UID_PREFIX)) {
                 return self.fallback.replace(object).await;
             }
             let bucket = self

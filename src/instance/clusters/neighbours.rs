@@ -58,7 +58,7 @@ impl RemoteClusters {
         let store = local.metadata.name.as_deref().unwrap_or_default();
         let local_number = names::cluster_of(store, instance);
         let spec = &mut Arc::make_mut(&mut local).spec;
-        if spec.look_from(|cluster| Some(cluster_number(cluster)) == local_number) {
+        if spec.set_local_cluster(|cluster| Some(cluster_number(cluster)) == local_number) {
             self.last_cluster_list.clone_from(&spec.clusters);
         } else if !self.last_cluster_list.is_empty() {
             spec.clusters.clone_from(&self.last_cluster_list);

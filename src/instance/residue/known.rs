@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::pace::{Cooldown, CleanupDurations};
 use super::statistics::StatisticsTracker;
-use domicile_api::privacy_data_store::REWRITTEN_UP_TO;
+use domicile_api::privacy_data_store::MAX_TABLE_REWRITE_BYTES;
 
 /// After this many consecutive failures to rewrite a table, it only gets a plain `VACUUM`.
 const MAX_REWRITE_ATTEMPTS: u32 = 3;
@@ -273,7 +273,7 @@ impl CleanupTracker {
                     table: table.clone(),
                     stage: pending.stage,
                     xid_horizon: pending.xid_horizon,
-                    rewritable: table.bytes <= REWRITTEN_UP_TO && !tracked.vacuum_only,
+                    rewritable: table.bytes <= MAX_TABLE_REWRITE_BYTES && !tracked.vacuum_only,
                     failures: tracked.cooldown.failures(),
                 })
             })

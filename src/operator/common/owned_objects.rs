@@ -465,7 +465,7 @@ const MAX_EVENT_NOTE_BYTES: usize = 1024;
 /// Truncates a note to the length that an event allows.
 #[must_use]
 pub fn truncate_note(note: &str) -> String {
-    text::cut(note, MAX_EVENT_NOTE_BYTES).to_owned()
+    text::truncate(note, MAX_EVENT_NOTE_BYTES).to_owned()
 }
 
 #[must_use]

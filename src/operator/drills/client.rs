@@ -5,7 +5,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use domicile_api::drill_progress::{COURSE, Progress, Second};
+use domicile_api::drill_progress::{TIME_SERIES, Progress, Second};
 use domicile_api::names::HTTP_PORT;
 use domicile_drill::orders::Orders;
 use jiff::SignedDuration;
@@ -64,7 +64,7 @@ pub async fn send_heartbeats(client: &Orders, reports: &watch::Sender<Option<Cli
 /// Fetches the client's per-second samples. Returns an empty list on failure.
 pub async fn fetch_time_series(address: IpAddr) -> Vec<Second> {
     let socket_address = SocketAddr::new(address, HTTP_PORT);
-    match timeout(Duration::from_secs(5), get_json(socket_address, COURSE, MAX_TIME_SERIES_BYTES)).await {
+    match timeout(Duration::from_secs(5), get_json(socket_address, TIME_SERIES, MAX_TIME_SERIES_BYTES)).await {
         Ok(Ok(samples)) => samples,
         Ok(Err(error)) => {
             tracing::warn!(

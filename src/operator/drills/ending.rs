@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use domicile_api::conditions::event_reasons;
 use domicile_api::drill_progress::{ClientPhase, Second};
-use domicile_api::drill_record::{CopyPlace, DrillRecord};
+use domicile_api::drill_record::{InstanceLocation, DrillRecord};
 use domicile_api::failover_drill::{DrillMeasured, DrillPhase, DrillVerdict, RequestsMeasured};
 use domicile_api::{FailoverDrill, PrivacyDataStore, labels};
 use domicile_rules::drill::{DrillOutcome, RunEnd, next_due, verdict};
@@ -209,8 +209,8 @@ fn build_record(
     }
 }
 
-fn instance_location(entry: &domicile_api::privacy_data_store::InstanceStatus) -> CopyPlace {
-    CopyPlace {
+fn instance_location(entry: &domicile_api::privacy_data_store::InstanceStatus) -> InstanceLocation {
+    InstanceLocation {
         instance: entry.name.clone(),
         region: entry.region.clone(),
         zone: entry.zone.clone(),

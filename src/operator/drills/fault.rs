@@ -138,7 +138,7 @@ impl DrillRun {
         store: &PrivacyDataStore,
         victim: &str,
     ) -> Result<FaultAction, RunEnd> {
-        if let Some(duration) = fault.lasts() {
+        if let Some(duration) = fault.duration() {
             let targets = victims(store, fault, victim).map_err(|cause| self.abort_injection(&cause))?;
             return Ok(FaultAction::Freeze(targets, duration));
         }

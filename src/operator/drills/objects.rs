@@ -97,7 +97,7 @@ impl ClientPod<'_> {
                 "command": self.command(),
                 "ports": [
                     { "name": HTTP_PORT_NAME, "containerPort": HTTP_PORT, "protocol": "TCP" },
-                    { "name": CONTROL_PORT_NAME, "containerPort": drill_progress::ORDERS_PORT, "protocol": "TCP" },
+                    { "name": CONTROL_PORT_NAME, "containerPort": drill_progress::CONTROL_PORT, "protocol": "TCP" },
                 ],
                 // Set limits, so that a ResourceQuota that requires them admits the pod.
                 "resources": {
@@ -177,7 +177,7 @@ pub fn network_policy(drill: &FailoverDrill, run: &str) -> Value {
         "spec": {
             "podSelector": { "matchLabels": drill_labels(drill) },
             "policyTypes": ["Ingress", "Egress"],
-            "ingress": [{ "ports": [port_rule(HTTP_PORT), port_rule(drill_progress::ORDERS_PORT)] }],
+            "ingress": [{ "ports": [port_rule(HTTP_PORT), port_rule(drill_progress::CONTROL_PORT)] }],
             "egress": [{}],
         },
     })

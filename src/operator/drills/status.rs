@@ -55,7 +55,7 @@ impl DrillStatusWriter {
         status.message = status
             .message
             .filter(|message| !message.is_empty())
-            .map(|message| text::cut(&message, MAX_MESSAGE_LEN).to_owned());
+            .map(|message| text::truncate(&message, MAX_MESSAGE_LEN).to_owned());
         let drafts = ended_condition(&status).into_iter().collect::<Vec<_>>();
         let generation = self.drill.metadata.generation;
         status.conditions = conditions::merge(&status.conditions, &drafts, generation, Timestamp::now());

@@ -239,16 +239,16 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domicile_api::region::{NodeWitnesses, RegionSpec};
+    use domicile_api::region::{NodeCriteria, RegionSpec};
     use serde_json::json;
 
     const LABEL: &str = "topology.kubernetes.io/region";
 
     fn region(name: &str) -> Arc<Region> {
-        let nodes = NodeWitnesses {
+        let nodes = NodeCriteria {
             labels: [(LABEL.to_owned(), name.to_owned())].into(),
             provider_id_prefix: None,
-            ..NodeWitnesses::default()
+            ..NodeCriteria::default()
         };
         Arc::new(Region::new(
             name,

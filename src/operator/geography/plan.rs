@@ -320,14 +320,14 @@ fn respected_condition(policy: &ResidencyPolicy, snapshot: &ClusterSnapshot) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domicile_api::region::{NodeWitnesses, RegionSpec};
+    use domicile_api::region::{NodeCriteria, RegionSpec};
 
     fn cluster_snapshot(region_label: Option<&str>) -> ClusterSnapshot {
         let topology_label = [(labels::NODE_TOPOLOGY_REGION.to_owned(), "w".to_owned())];
-        let nodes = NodeWitnesses {
+        let nodes = NodeCriteria {
             labels: topology_label.clone().into(),
             provider_id_prefix: None,
-            ..NodeWitnesses::default()
+            ..NodeCriteria::default()
         };
         let mut node = NodeFacts {
             name: "n".into(),

@@ -92,7 +92,7 @@ fn switchover_outcome(
             leader.name
         ));
     }
-    let all_clusters = &store.seen_everywhere();
+    let all_clusters = &store.with_remote_instances();
     let target_status = instance_status(all_clusters, target).filter(|e| e.region.is_some());
     let Some(entry) = target_status else {
         let names: Vec<&str> = all_clusters

@@ -37,7 +37,7 @@ pub fn select_local_cluster(spec: &mut PrivacyDataStoreSpec, local: &str) -> Res
             "the store spans several Kubernetes clusters ({}), but the operator has no cluster name configured: set the Helm value cluster",
             listed.join(", ")
         )),
-        (_, local) if spec.look_from(|cluster| cluster.name == local) => Ok(()),
+        (_, local) if spec.set_local_cluster(|cluster| cluster.name == local) => Ok(()),
         (_, local) => Err(format!(
             "spec.clusters lists {} but not this cluster ({local}), so the operator creates nothing here: add this cluster to \
              spec.clusters, or delete the store from this cluster",
@@ -158,7 +158,7 @@ pub fn remote_status<'a>(store: &'a PrivacyDataStore, instance: &str) -> Option<
 /// recorded as the primary here until a local instance has had contact with it.
 #[must_use]
 pub fn remote_bootstrap_primary(store: &PrivacyDataStore) -> Option<String> {
-    let bootstrap_cluster = store.spec.founding_cluster()?;
+    let bootstrap_cluster = store.spec.bootstrap_cluster()?;
     let is_remote_cluster = Some(&bootstrap_cluster.name) != store.spec.cluster().map(|local| &local.name);
     is_remote_cluster.then(|| names::instance(&store.name_any(), bootstrap_cluster.first()))
 }

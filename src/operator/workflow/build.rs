@@ -85,7 +85,7 @@ pub fn metadata(workflow: &RightsWorkflow, name: &str, component: Option<&str>) 
 pub fn retained_metadata(workflow: &RightsWorkflow, name: &str) -> Value {
     let mut metadata = metadata(workflow, name, None);
     if let Value::Object(map) = &mut metadata
-        && !workflow.is_twin()
+        && !workflow.is_shadow()
     {
         map.remove("ownerReferences");
     }

@@ -54,7 +54,7 @@ pub fn gateway_deployment(input: &BuildInput<'_>, config: &str) -> Value {
         command.push("--no-new-requests");
     }
     let ca_path = format!("{}/ca.crt", paths::TLS);
-    if workflow.is_twin() {
+    if workflow.is_shadow() {
         // The drill client has a certificate from the store's CA, with the run's name as its CN.
         command.extend(["--client-ca", &ca_path, "--allow-cn", &name]);
     }
@@ -225,7 +225,7 @@ pub(super) fn container_command(
 /// Returns the name of the probe and metrics port. A shadow workflow uses a different name, so that
 /// the metrics of its synthetic requests are not scraped with those of real workflows.
 fn probe_port_name(workflow: &RightsWorkflow) -> &'static str {
-    if workflow.is_twin() {
+    if workflow.is_shadow() {
         "drill"
     } else {
         HTTP_PORT_NAME

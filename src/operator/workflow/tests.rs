@@ -30,7 +30,7 @@ use domicile_api::conditions::{self, reasons};
 use domicile_api::labels;
 use domicile_api::names::rights as names;
 use domicile_api::residency_policy::Data;
-use domicile_api::rights_workflow::{NobodyFound, WhenNobody};
+use domicile_api::rights_workflow::{NobodyFound, NoMatchAction};
 use domicile_ledger::workflow_file;
 use domicile_rules::residency::{Permissions, Whereabouts, locate};
 use world::{FakeCluster, node, policy, store_ca, spec, store};
@@ -312,11 +312,11 @@ fn config_revision_increases_across_edits_and_recreation() {
     let mut cluster = settled_cluster();
     let first = workflow_config(&cluster);
     assert_eq!(first.nobody_found, NobodyFound::default());
-    cluster.update_workflow(|w| w.spec.nobody_found.requests = WhenNobody::Close);
+    cluster.update_workflow(|w| w.spec.nobody_found.requests = NoMatchAction::Close);
     cluster.settle();
     let second = workflow_config(&cluster);
     assert!(second.revision > first.revision);
-    assert_eq!(second.nobody_found.requests, WhenNobody::Close);
+    assert_eq!(second.nobody_found.requests, NoMatchAction::Close);
     // A recreated workflow starts at generation 1 again.
     cluster.update_workflow(|w| {
         w.metadata.generation = Some(1);

@@ -123,7 +123,7 @@ fn resolve_config(
     let entry = |access: &mut BTreeMap<String, RightsAccess>, store: &str| {
         let initial = RightsAccess {
             workflow: name.clone(),
-            drill: workflow.is_twin(),
+            drill: workflow.is_shadow(),
             ..RightsAccess::default()
         };
         access.entry(store.to_owned()).or_insert(initial).clone()
@@ -260,7 +260,7 @@ fn resolve_target(
             let store = observed.stores.get(&reference.name);
             let store = store.ok_or_else(|| store_not_found(&reference.name, &field))?;
             check_single_cluster(store, &field)?;
-            let database = match observed.workflow.is_twin() {
+            let database = match observed.workflow.is_shadow() {
                 // A shadow workflow must never use the application's database.
                 true => observed.workflow.name_any(),
                 false => store.spec.database.name.clone(),

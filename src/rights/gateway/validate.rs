@@ -17,7 +17,7 @@ use uuid::Uuid;
 
 use super::problem::{Fault, ProblemKind};
 use super::strict_json::{Fields, item};
-use domicile_api::rights_workflow::{Regime, WhenNobody};
+use domicile_api::rights_workflow::{Regime, NoMatchAction};
 use domicile_ledger::model::{Channel, Submission, Kind, SubjectMessage};
 use domicile_ledger::workflow_file::Workflow;
 use domicile_rules::deadlines::needs_approval_allowed;
@@ -193,7 +193,7 @@ fn reviewed(workflow: &Workflow, channel: Channel, sent: Sent) -> bool {
             workflow.nobody_found.requests
         }
     };
-    when == WhenNobody::Review
+    when == NoMatchAction::Review
 }
 
 fn kind(fields: &mut Fields, faults: &mut Vec<Fault>) -> Option<Kind> {

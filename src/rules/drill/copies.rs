@@ -73,7 +73,7 @@ pub(super) fn resting_on<'a>(
         rights.any(|r| r.workflow == workflow.name_any())
     };
     let all = workflows.iter().map(AsRef::as_ref);
-    let all = all.filter(|w: &&RightsWorkflow| !w.is_twin());
+    let all = all.filter(|w: &&RightsWorkflow| !w.is_shadow());
     all.filter(move |w| w.spec.ledger_ref.name == store.name_any() || named(w))
 }
 

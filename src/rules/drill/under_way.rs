@@ -169,7 +169,7 @@ fn not_back(during: &During<'_>) -> Option<RunEnd> {
 
 /// Returns how long the fault freezes instances, or zero for an instantaneous fault.
 fn lasts(during: &During<'_>) -> SignedDuration {
-    let lasts = during.drill.fault.lasts().unwrap_or_default();
+    let lasts = during.drill.fault.duration().unwrap_or_default();
     SignedDuration::try_from(lasts).unwrap_or_default()
 }
 

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::residency::{NodeFacts, Permissions, locate};
-use domicile_api::region::{NodeWitnesses, RegionSpec};
+use domicile_api::region::{NodeCriteria, RegionSpec};
 use domicile_api::residency_policy::{Data, Permit, ResidencyPolicySpec};
 use domicile_api::{Region, ResidencyPolicy};
 use proptest::prelude::*;
@@ -157,10 +157,10 @@ fn world() -> impl Strategy<Value = World> {
             .into_iter()
             .map(|name| {
                 let labels = [("region".to_owned(), name.to_owned())].into();
-                let nodes = NodeWitnesses {
+                let nodes = NodeCriteria {
                     labels,
                     provider_id_prefix: Some(format!("p:{name}/")),
-                    ..NodeWitnesses::default()
+                    ..NodeCriteria::default()
                 };
                 Region::new(
                     name,

@@ -147,7 +147,7 @@ pub fn basis(policy: &ResidencyPolicy) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domicile_api::region::{NodeWitnesses, RegionSpec};
+    use domicile_api::region::{NodeCriteria, RegionSpec};
     use domicile_api::residency_policy::{Permit, ResidencyPolicySpec};
 
     fn region(name: &str, label: Option<&str>, prefix: Option<&str>) -> Region {
@@ -160,10 +160,10 @@ mod tests {
             RegionSpec {
                 buckets: None,
                 jurisdictions: vec![],
-                nodes: NodeWitnesses {
+                nodes: NodeCriteria {
                     labels,
                     provider_id_prefix: prefix.map(str::to_owned),
-                    ..NodeWitnesses::default()
+                    ..NodeCriteria::default()
                 },
             },
         )

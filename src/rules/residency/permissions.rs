@@ -255,7 +255,7 @@ pub fn namespace_permitted(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domicile_api::region::{NodeWitnesses, RegionSpec};
+    use domicile_api::region::{NodeCriteria, RegionSpec};
     use domicile_api::residency_policy::{Permit, ResidencyPolicySpec};
     use proptest::prelude::*;
 
@@ -266,10 +266,10 @@ mod tests {
             RegionSpec {
                 buckets: None,
                 jurisdictions: jurisdictions.iter().map(|&j| j.to_owned()).collect(),
-                nodes: NodeWitnesses {
+                nodes: NodeCriteria {
                     labels,
                     provider_id_prefix: None,
-                    ..NodeWitnesses::default()
+                    ..NodeCriteria::default()
                 },
             },
         )

@@ -100,7 +100,7 @@ pub fn check<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domicile_api::region::{NodeWitnesses, RegionSpec};
+    use domicile_api::region::{NodeCriteria, RegionSpec};
 
     fn world() -> (Vec<NodeFacts>, Vec<Region>) {
         let node = |name: &str, region: &str, zone: &str| NodeFacts {
@@ -116,10 +116,10 @@ mod tests {
                 RegionSpec {
                     buckets: None,
                     jurisdictions: vec![],
-                    nodes: NodeWitnesses {
+                    nodes: NodeCriteria {
                         labels: [("region".to_owned(), name.to_owned())].into(),
                         provider_id_prefix: None,
-                        ..NodeWitnesses::default()
+                        ..NodeCriteria::default()
                     },
                 },
             )

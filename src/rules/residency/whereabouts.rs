@@ -166,7 +166,7 @@ pub fn has_prefix(id: &str, prefix: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domicile_api::region::NodeWitnesses;
+    use domicile_api::region::NodeCriteria;
     use proptest::prelude::*;
 
     fn region(name: &str, label: Option<&str>, prefix: Option<&str>) -> Region {
@@ -174,10 +174,10 @@ mod tests {
             .map(|v| ("region".to_owned(), v.to_owned()))
             .into_iter()
             .collect();
-        let nodes = NodeWitnesses {
+        let nodes = NodeCriteria {
             labels,
             provider_id_prefix: prefix.map(str::to_owned),
-            ..NodeWitnesses::default()
+            ..NodeCriteria::default()
         };
         Region::new(
             name,

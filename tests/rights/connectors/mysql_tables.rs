@@ -1,7 +1,7 @@
 //! Tests behavior specific to MySQL and MariaDB: collations and type coercion, unsupported tables,
 //! durability and binary log retention.
 
-use domicile::api::rights_targets::{Comparison, Likeness, TableErasure};
+use domicile::api::rights_targets::{Comparison, ComparisonMode, TableErasure};
 use domicile::connectors::{Presence, FailureReason};
 use domicile::ledger::model::{Identifiers, Severity};
 
@@ -13,9 +13,9 @@ fn by(name: &str, value: &str) -> [Identifiers; 1] {
     [identifiers(&[(name, value)])]
 }
 
-fn compare(rule: TableErasure, like: Likeness) -> TableErasure {
+fn compare(rule: TableErasure, like: ComparisonMode) -> TableErasure {
     let column = rule.columns.keys().next().unwrap().clone();
-    let country_code = (like == Likeness::Telephone).then(|| "49".to_owned());
+    let country_code = (like == ComparisonMode::Telephone).then(|| "49".to_owned());
     let comparison = Comparison {
         column,
         like,
@@ -119,12 +119,12 @@ async fn a_column_is_compared_as_the_workflow_says() {
     )
     .await;
     for (like, identifier, left) in [
-        (Likeness::Text, "ada@x", 7),
-        (Likeness::AnyCase, "Ada@X", 6),
-        (Likeness::Code, "c1234", 5),
-        (Likeness::Telephone, "+49 (0)151 234567", 4),
+        (ComparisonMode::Text, "ada@x", 7),
+        (ComparisonMode::AnyCase, "Ada@X", 6),
+        (ComparisonMode::Code, "c1234", 5),
+        (ComparisonMode::Telephone, "+49 (0)151 234567", 4),
         // Unicode lowercases `İ` to two code points, but MariaDB does not.
-        (Likeness::AnyCase, "İnci@x", 3),
+        (ComparisonMode::AnyCase, "İnci@x", 3),
     ] {
         let c = world.by(vec![compare(rule("a", "v", "v", &[]), like)]);
         let person = by("v", identifier);

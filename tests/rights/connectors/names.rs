@@ -1,7 +1,7 @@
 //! Tests erasure from tables and columns whose names contain quotes, dots, placeholders and
 //! non-ASCII characters.
 
-use domicile::api::rights_targets::{Comparison, Likeness, TableErasure};
+use domicile::api::rights_targets::{Comparison, ComparisonMode, TableErasure};
 use domicile::connectors::Connector;
 use domicile::ledger::model::{Identifiers, Severity};
 use serde_json::json;
@@ -26,7 +26,7 @@ fn rules() -> Vec<TableErasure> {
         only: by("Art`", "Mensch".to_owned()),
         compare: vec![Comparison {
             column: MAIL.into(),
-            like: Likeness::AnyCase,
+            like: ComparisonMode::AnyCase,
             country_code: None,
         }],
         ..rule(BUYERS, MAIL, "email", &[])

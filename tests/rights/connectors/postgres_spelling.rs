@@ -5,7 +5,7 @@
 //! identifier. Identifiers that appear verbatim in a statement are therefore too short for that
 //! check.
 
-use domicile::api::rights_targets::{Comparison, Likeness, TableErasure};
+use domicile::api::rights_targets::{Comparison, ComparisonMode, TableErasure};
 use domicile::connectors::{Connector, FailureReason};
 use domicile::ledger::model::{Evidence, Identifiers};
 
@@ -18,7 +18,7 @@ fn id(value: &str) -> Identifiers {
 }
 
 /// Builds a rule for the column `id` with the given comparison mode.
-fn alike(table: &str, like: Likeness, country: Option<&str>) -> TableErasure {
+fn alike(table: &str, like: ComparisonMode, country: Option<&str>) -> TableErasure {
     TableErasure {
         compare: vec![Comparison {
             column: "id".into(),
@@ -88,7 +88,7 @@ async fn a_text_is_found_in_every_form() {
     ] {
         assert_eq!(finds(&w, &*c, identifier).await, who, "{identifier:?}");
     }
-    let exact = w.by(vec![alike("people", Likeness::Exact, None)]);
+    let exact = w.by(vec![alike("people", ComparisonMode::Exact, None)]);
     assert_eq!(finds(&w, &*exact, "12 ").await, [""; 0]);
     assert_eq!(finds(&w, &*exact, "12").await, ["Dozen"]);
 }
@@ -105,7 +105,7 @@ async fn letters_are_the_same_in_either_case() {
         ],
     )
     .await;
-    let c = w.by(vec![alike("people", Likeness::AnyCase, None)]);
+    let c = w.by(vec![alike("people", ComparisonMode::AnyCase, None)]);
     for (identifier, who) in [
         ("ada@example.com", vec!["Ada"]),
         (" ADA@EXAMPLE.ORG ", vec!["Other Ada"]),
@@ -132,7 +132,7 @@ async fn codes_and_telephone_numbers_are_read_without_ornaments() {
         ],
     )
     .await;
-    let code = w.by(vec![alike("people", Likeness::Code, None)]);
+    let code = w.by(vec![alike("people", ComparisonMode::Code, None)]);
     for (identifier, who) in [
         ("AB12345", vec!["Contract"]),
         ("ab 12-345", vec!["Contract"]),
@@ -140,7 +140,7 @@ async fn codes_and_telephone_numbers_are_read_without_ornaments() {
     ] {
         assert_eq!(finds(&w, &*code, identifier).await, who, "{identifier:?}");
     }
-    let german = w.by(vec![alike("people", Likeness::Telephone, Some("49"))]);
+    let german = w.by(vec![alike("people", ComparisonMode::Telephone, Some("49"))]);
     for (identifier, who) in [
         ("0151 2345678", vec!["Ann"]),
         ("+491512345678", vec!["Ann"]),
@@ -152,7 +152,7 @@ async fn codes_and_telephone_numbers_are_read_without_ornaments() {
         assert_eq!(finds(&w, &*german, identifier).await, who, "{identifier:?}");
     }
     // Without a country code, the national prefix 0151 is ambiguous.
-    let anywhere = w.by(vec![alike("people", Likeness::Telephone, None)]);
+    let anywhere = w.by(vec![alike("people", ComparisonMode::Telephone, None)]);
     assert_eq!(finds(&w, &*anywhere, "0151 2345678").await, [""; 0]);
     assert_eq!(finds(&w, &*anywhere, "0049 151 2345678").await, ["Ann"]);
 }
@@ -162,12 +162,12 @@ async fn codes_and_telephone_numbers_are_read_without_ornaments() {
 async fn a_text_is_always_itself() {
     for (like, texts) in [
         (
-            Likeness::AnyCase,
+            ComparisonMode::AnyCase,
             ["a@x.y\u{a0}", "\u{feff}b@x.y", " c@x.y"],
         ),
-        (Likeness::Code, ["AB\u{2011}12", "CD\u{a0}12", "ef - 12"]),
+        (ComparisonMode::Code, ["AB\u{2011}12", "CD\u{a0}12", "ef - 12"]),
         (
-            Likeness::Telephone,
+            ComparisonMode::Telephone,
             ["0151 2345678", "49 (0)151 2345679", "+49 (0)151 234"],
         ),
     ] {
@@ -193,15 +193,15 @@ async fn a_telephone_number_without_its_zero_is_somebody_elses() {
         &[("41912345678", "Swiss"), ("5541912345678", "Ana")],
     )
     .await;
-    let brazil = w.by(vec![alike("people", Likeness::Telephone, Some("55"))]);
+    let brazil = w.by(vec![alike("people", ComparisonMode::Telephone, Some("55"))]);
     assert_eq!(finds(&w, &*brazil, "+55 41 91234-5678").await, ["Ana"]);
     for ty in ["bigint", "numeric"] {
         let w = people(ty, &[("491512345678", "Ann"), ("1512345679", "Bob")]).await;
-        let c = w.by(vec![alike("people", Likeness::Telephone, Some("49"))]);
+        let c = w.by(vec![alike("people", ComparisonMode::Telephone, Some("49"))]);
         assert_eq!(finds(&w, &*c, "0151 2345678").await, ["Ann"]);
         assert_eq!(finds(&w, &*c, "+49 (0)151 2345679").await, [""; 0]);
         assert_eq!(finds(&w, &*c, "0151 2345670").await, [""; 0]);
-        let c = w.by(vec![alike("people", Likeness::Code, None)]);
+        let c = w.by(vec![alike("people", ComparisonMode::Code, None)]);
         assert_eq!(finds(&w, &*c, "1512-345 679").await, ["Bob"]);
     }
 }
@@ -213,7 +213,7 @@ async fn spaces_in_a_citext_column_dont_count_in_any_case() {
          INSERT INTO people VALUES (' Ada@X.y ', 'Ada'), ('bob@x.y', 'Bob')",
     )
     .await;
-    let c = w.by(vec![alike("people", Likeness::AnyCase, None)]);
+    let c = w.by(vec![alike("people", ComparisonMode::AnyCase, None)]);
     let evidence = erased(&*c, &[id("ada@x.Y")]).await;
     assert_eq!(taken(&evidence[0]), ["people 1"]);
     assert_eq!(w.server.value("SELECT name FROM people").await, "Bob");
@@ -342,12 +342,12 @@ async fn an_index_on_what_is_compared_is_used() {
         columns: [("phone".to_owned(), "phone".to_owned())].into(),
         compare: vec![Comparison {
             column: "phone".into(),
-            like: Likeness::Telephone,
+            like: ComparisonMode::Telephone,
             country_code: Some("49".into()),
         }],
         ..TableErasure::default()
     };
-    let c = w.by(vec![alike("people", Likeness::AnyCase, None), phone]);
+    let c = w.by(vec![alike("people", ComparisonMode::AnyCase, None), phone]);
     let people: Vec<_> = (1..=8)
         .map(|n| {
             identifiers(&[
@@ -401,13 +401,13 @@ async fn a_missing_index_is_said_as_it_is_to_be_made() {
         columns: [("code".to_owned(), "id".to_owned())].into(),
         compare: vec![Comparison {
             column: "code".into(),
-            like: Likeness::Code,
+            like: ComparisonMode::Code,
             country_code: None,
         }],
         ..TableErasure::default()
     };
     let c = w.by(vec![
-        alike("people", Likeness::AnyCase, None),
+        alike("people", ComparisonMode::AnyCase, None),
         code,
         visit,
         rule("few", "id", "id", &[]),

@@ -2,7 +2,7 @@
 
 use super::super::catalogue::ForeignKeyRows;
 use super::*;
-use domicile_api::rights_targets::{Comparison, Likeness};
+use domicile_api::rights_targets::{Comparison, ComparisonMode};
 use domicile_erasure::rule_graph::Key;
 
 fn rule(table: &str, column: &str) -> TableErasure {
@@ -115,7 +115,7 @@ fn what_cant_be_erased_from_is_told() {
     let any_case = TableErasure {
         compare: vec![Comparison {
             column: "parent".into(),
-            like: Likeness::AnyCase,
+            like: ComparisonMode::AnyCase,
             country_code: None,
         }],
         ..by()

@@ -5,9 +5,9 @@ use super::super::comparing::Comparing;
 use super::super::following::Link;
 use super::super::values::Kind;
 use super::*;
-use domicile_api::rights_targets::{Comparison, Likeness};
+use domicile_api::rights_targets::{Comparison, ComparisonMode};
 
-pub fn column(name: &str, kind: Kind, like: Option<Likeness>) -> Column {
+pub fn column(name: &str, kind: Kind, like: Option<ComparisonMode>) -> Column {
     let comparison = like.map(|like| Comparison {
         column: name.into(),
         like,
@@ -77,7 +77,7 @@ fn the_same_values_are_sent_once() {
     let rules = [
         rule(1, by("id", None), &[]),
         rule(2, by("customer", None), &[]),
-        rule(3, by("customer", Some(Likeness::AnyCase)), &[]),
+        rule(3, by("customer", Some(ComparisonMode::AnyCase)), &[]),
     ];
     let layout = Layout::new(&rules);
     let firsts: Vec<usize> = layout.sources.iter().map(|(first, _)| *first).collect();

@@ -2,7 +2,7 @@
 
 use super::super::catalogue::Key;
 use super::*;
-use domicile_api::rights_targets::{Comparison, Likeness};
+use domicile_api::rights_targets::{Comparison, ComparisonMode};
 
 fn rule(table: &str, column: &str, clear: &[&str]) -> TableErasure {
     TableErasure {
@@ -167,7 +167,7 @@ fn a_number_is_compared_by_its_value() {
     let mut folded = rule("a", "id", &[]);
     folded.compare = vec![Comparison {
         column: "id".into(),
-        like: Likeness::AnyCase,
+        like: ComparisonMode::AnyCase,
         country_code: None,
     }];
     refuses(

@@ -82,7 +82,7 @@ pub async fn find_pending_adoption(
 /// Returns the names of the workflow's targets that refer to `store`. A shadow workflow has none,
 /// because it erases only synthetic data.
 pub(super) fn targets_for_store(workflow: &RightsWorkflow, store: &str) -> BTreeSet<String> {
-    if workflow.is_twin() {
+    if workflow.is_shadow() {
         return BTreeSet::new();
     }
     let targets = workflow.spec.targets.iter();

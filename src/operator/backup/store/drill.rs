@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use domicile_api::conditions;
-use domicile_api::store_backup::{BackupStatus, Drill, DrillSeen};
+use domicile_api::store_backup::{BackupStatus, Drill, RestoreTestResult};
 use domicile_api::{PrivacyDataStore, labels, names};
 use domicile_backup::backups::RecoveryTarget;
 use domicile_backup::order::{RESTORE_REQUEST_FILE, RestoreRequest};
@@ -192,7 +192,7 @@ fn due_recovery_target(
 }
 
 /// Returns the result of the test if its pod has terminated.
-fn test_result(pod: &Pod) -> Option<DrillSeen> {
+fn test_result(pod: &Pod) -> Option<RestoreTestResult> {
     let status = pod.status.as_ref()?;
     let outcome = restore::container_result(pod, RESTORE_CONTAINER);
     if outcome.is_none() && status.phase.as_deref() != Some("Failed") {
@@ -203,19 +203,19 @@ fn test_result(pod: &Pod) -> Option<DrillSeen> {
         containers.filter_map(|c| c.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref());
     let created_at = pod.metadata.creation_timestamp.as_ref();
     let at = finish_times.map(|at| at.0).max().or(created_at.map(|at| at.0));
-    let failed = |cause: String| DrillSeen {
+    let failed = |cause: String| RestoreTestResult {
         finished_at: ceil_to_second(at.unwrap_or(Timestamp::UNIX_EPOCH)),
         passed: false,
         record: None,
         lost_seconds: None,
-        message: Some(domicile_api::text::cut(&cause, 1024).to_owned()),
+        message: Some(domicile_api::text::truncate(&cause, 1024).to_owned()),
     };
     Some(match outcome {
-        Some(RestoreProgress::Completed(record)) => DrillSeen {
+        Some(RestoreProgress::Completed(record)) => RestoreTestResult {
             passed: record.left == 0,
             message: record
                 .skipped_rules_warning()
-                .map(|w| domicile_api::text::cut(&w, 1024).to_owned()),
+                .map(|w| domicile_api::text::truncate(&w, 1024).to_owned()),
             record: Some(*record),
             ..failed(String::new())
         },
@@ -363,7 +363,7 @@ mod tests {
             due_recovery_target(&store("False"), &inputs, &BackupStatus::default(), sunday),
             None
         );
-        let last_result = DrillSeen {
+        let last_result = RestoreTestResult {
             finished_at: MicroTime(sunday),
             passed: true,
             record: None,

@@ -43,14 +43,14 @@ impl BackupStatusFields {
     pub fn set_healthy(&mut self, message: Option<String>) {
         self.set_problem(None);
         let backup = self.backup.get_or_insert_default();
-        backup.message = message.map(|message| domicile_api::text::cut(&message, MAX_MESSAGE_BYTES).to_owned());
+        backup.message = message.map(|message| domicile_api::text::truncate(&message, MAX_MESSAGE_BYTES).to_owned());
     }
 
     /// Sets or clears the reason and message.
     pub fn set_problem(&mut self, problem: Option<Problem>) {
         let backup = self.backup.get_or_insert_default();
         backup.reason = problem.as_ref().map(|p| p.reason.to_owned());
-        let message = problem.map(|p| domicile_api::text::cut(&p.message, MAX_MESSAGE_BYTES).to_owned());
+        let message = problem.map(|p| domicile_api::text::truncate(&p.message, MAX_MESSAGE_BYTES).to_owned());
         backup.message = message;
     }
 }

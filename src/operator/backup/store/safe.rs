@@ -67,7 +67,7 @@ pub async fn read_workflow_keys(
     for workflow in workflows {
         let same_namespace = workflow.namespace().as_deref() == Some(owned.namespace());
         // The keys of a shadow workflow are deleted with it and need no escrow.
-        if !same_namespace || workflow.spec.ledger_ref.name != owned.name() || workflow.is_twin() {
+        if !same_namespace || workflow.spec.ledger_ref.name != owned.name() || workflow.is_shadow() {
             continue;
         }
         let name = names::rights::keys(&workflow.name_any());

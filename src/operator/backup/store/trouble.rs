@@ -186,7 +186,7 @@ pub fn warning_message(inputs: &HealthInputs<'_>, now: Timestamp) -> Option<Stri
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domicile_api::store_backup::DrillSeen;
+    use domicile_api::store_backup::RestoreTestResult;
     use domicile_backup::backups::BaseBackup;
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
     use serde_json::json;
@@ -283,7 +283,7 @@ mod tests {
             Some(reasons::BACKUP_DAMAGED)
         );
         let failed = BackupStatus {
-            last_drill: Some(DrillSeen {
+            last_drill: Some(RestoreTestResult {
                 finished_at: MicroTime(now),
                 passed: false,
                 record: None,

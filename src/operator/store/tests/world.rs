@@ -24,7 +24,7 @@ use crate::common::pods::is_pod_ready;
 use crate::common::selectors;
 use crate::common::settings::{EnforcementLimits, Settings};
 use domicile_api::privacy_data_store::{AgreedConfiguration, InstanceRole, InstanceStatus};
-use domicile_api::region::{NodeWitnesses, RegionSpec};
+use domicile_api::region::{NodeCriteria, RegionSpec};
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, labels, names};
 use domicile_rules::residency::NodeFacts;
 use domicile_rules::residency::violations::{Requirement, reaching};
@@ -54,10 +54,10 @@ pub(super) fn node(name: &str, region: &str, zone: &str) -> NodeFacts {
 
 pub(super) fn region(name: &str) -> Arc<Region> {
     let labels = [(labels::NODE_TOPOLOGY_REGION.to_owned(), name.to_owned())].into();
-    let nodes = NodeWitnesses {
+    let nodes = NodeCriteria {
         labels,
         provider_id_prefix: None,
-        ..NodeWitnesses::default()
+        ..NodeCriteria::default()
     };
     Arc::new(Region::new(
         name,

@@ -29,7 +29,7 @@ pub(super) fn has_open_requests(observed: &ObservedState) -> bool {
 pub(super) fn can_finalize(observed: &ObservedState) -> bool {
     let workflow = &observed.workflow;
     let abandoned = workflow.annotations().get(labels::ABANDON_REQUESTS);
-    if abandoned.is_some_and(|v| v == "true") || workflow.is_twin() {
+    if abandoned.is_some_and(|v| v == "true") || workflow.is_shadow() {
         return true;
     }
     let is_own_finalizer = |f: &String| f == labels::RIGHTS_FINALIZER;

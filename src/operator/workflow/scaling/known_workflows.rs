@@ -88,7 +88,7 @@ impl ScalingCache {
             workflow.namespace().unwrap_or_default(),
             workflow.name_any(),
         );
-        entry.is_shadow = workflow.is_twin();
+        entry.is_shadow = workflow.is_shadow();
         entry.update(state, Instant::now())
     }
 

@@ -19,7 +19,7 @@ use crate::common::certificates::{CaSet, CertificateInfo, CaInfo};
 use crate::common::selectors;
 use crate::common::settings::Settings;
 use domicile_api::names::rights as names;
-use domicile_api::region::{NodeWitnesses, RegionSpec};
+use domicile_api::region::{NodeCriteria, RegionSpec};
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, labels};
 use domicile_rules::residency::NodeFacts;
 use domicile_rules::residency::violations::reaching;
@@ -50,10 +50,10 @@ pub(super) fn node(name: &str, region: &str) -> NodeFacts {
 }
 
 fn region(name: &str) -> Arc<Region> {
-    let nodes = NodeWitnesses {
+    let nodes = NodeCriteria {
         labels: [(labels::NODE_TOPOLOGY_REGION.to_owned(), name.to_owned())].into(),
         provider_id_prefix: None,
-        ..NodeWitnesses::default()
+        ..NodeCriteria::default()
     };
     let spec = RegionSpec {
         buckets: None,

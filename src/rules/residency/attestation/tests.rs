@@ -9,7 +9,7 @@ use super::judge::judge;
 use super::*;
 use crate::residency::violations::Requirement;
 use crate::residency::{NodeFacts, Permissions};
-use domicile_api::region::{NodeWitnesses, RegionSpec};
+use domicile_api::region::{NodeCriteria, RegionSpec};
 use domicile_api::{Region, ResidencyPolicy, labels};
 
 fn region(name: &str) -> Region {
@@ -18,10 +18,10 @@ fn region(name: &str) -> Region {
         RegionSpec {
             buckets: None,
             jurisdictions: vec!["US".into()],
-            nodes: NodeWitnesses {
+            nodes: NodeCriteria {
                 labels: [(labels::NODE_TOPOLOGY_REGION.to_owned(), name.to_owned())].into(),
                 provider_id_prefix: Some(format!("cloud://{name}")),
-                ..NodeWitnesses::default()
+                ..NodeCriteria::default()
             },
         },
     )
