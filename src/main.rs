@@ -351,7 +351,7 @@ fn log_of_store() {
         ("instance", env::INSTANCE),
     ] {
         if let Ok(value) = std::env::var(variable) {
-            log_line::name_process(field, &value);
+            log_line::set_process_field(field, &value);
         }
     }
 }

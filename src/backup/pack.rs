@@ -4,7 +4,7 @@
 
 use std::io::Read;
 
-use domicile_shared::sealing::{Keys, seal};
+use domicile_shared::sealing::{Keyring, encrypt};
 
 /// A zstd level that is fast enough to keep up with the disk and the network.
 pub const COMPRESSION_LEVEL: i32 = 1;
@@ -14,13 +14,13 @@ pub const COMPRESSION_LEVEL: i32 = 1;
 pub fn compress_and_encrypt(recipient: &str, plaintext: &[u8]) -> Result<Vec<u8>, String> {
     let compressed = zstd::bulk::compress(plaintext, COMPRESSION_LEVEL)
         .map_err(|e| format!("failed to compress backup data: {e}"))?;
-    seal(recipient, &compressed)
+    encrypt(recipient, &compressed)
 }
 
 /// Reverses [`compress_and_encrypt`]. Fails if no key matches, the data is corrupt, or the result
 /// exceeds `max_bytes`.
-pub fn decrypt_and_decompress(keys: &Keys, ciphertext: &[u8], max_bytes: usize) -> Result<Vec<u8>, String> {
-    let compressed = keys.open(ciphertext)?;
+pub fn decrypt_and_decompress(keys: &Keyring, ciphertext: &[u8], max_bytes: usize) -> Result<Vec<u8>, String> {
+    let compressed = keys.decrypt(ciphertext)?;
     let reader = zstd::stream::read::Decoder::new(compressed);
     let mut plaintext = Vec::new();
     let limit = u64::try_from(max_bytes).unwrap_or(u64::MAX).saturating_add(1);
@@ -45,10 +45,10 @@ mod tests {
         let plaintext = vec![7; 100_000];
         let ciphertext = compress_and_encrypt(&key.public, &plaintext).unwrap();
         assert!(ciphertext.len() < 5000);
-        let keys = Keys::new([other.private(), key.private()]).unwrap();
+        let keys = Keyring::new([other.private(), key.private()]).unwrap();
         assert_eq!(decrypt_and_decompress(&keys, &ciphertext, plaintext.len()).unwrap(), plaintext);
         assert!(decrypt_and_decompress(&keys, &ciphertext, 99_999).is_err());
-        let wrong_keys = Keys::new([other.private()]).unwrap();
+        let wrong_keys = Keyring::new([other.private()]).unwrap();
         assert!(decrypt_and_decompress(&wrong_keys, &ciphertext, plaintext.len()).is_err());
     }
 }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use domicile_shared::postgres::client_config;
+use domicile_shared::postgres::tls_client_config;
 use reqwest::header::HeaderMap;
 use reqwest::{Client, RequestBuilder, Response, StatusCode};
 
@@ -52,7 +52,7 @@ impl Http {
     /// system roots if `ca` is `None`. Fails if the CA bundle is invalid.
     pub fn new(ca: Option<&[u8]>, connect: Duration, answer: Duration) -> Result<Self, TargetError> {
         let unusable = |what: String| TargetError::new(FailureReason::Credentials, what);
-        let tls = client_config(ca, None).map_err(unusable)?;
+        let tls = tls_client_config(ca, None).map_err(unusable)?;
         let client = Client::builder()
             .tls_backend_preconfigured(tls)
             .connect_timeout(connect)

@@ -3,7 +3,7 @@
 //!
 //! The original error text is never passed on, because it may contain a URL.
 
-use domicile_shared::tls_trouble::TlsTrouble;
+use domicile_shared::tls_trouble::TlsHandshakeError;
 
 use domicile_ledger::failure::{TargetError, FailureReason};
 
@@ -16,15 +16,15 @@ pub const BESIDE_URL: &str =
 
 /// Returns the failure for `error` if it was caused by TLS.
 pub fn tls_failure(error: &(dyn std::error::Error + 'static), remedy: &str) -> Option<TargetError> {
-    TlsTrouble::find(error, remedy).map(of_trouble)
+    TlsHandshakeError::from_error(error, remedy).map(of_trouble)
 }
 
 /// Like [`tls_failure`], for clients that expose only an error message.
 pub fn tls_failure_in(text: &str, remedy: &str) -> Option<TargetError> {
-    TlsTrouble::read(text, remedy).map(of_trouble)
+    TlsHandshakeError::from_message(text, remedy).map(of_trouble)
 }
 
-fn of_trouble(TlsTrouble { words, lasts }: TlsTrouble) -> TargetError {
+fn of_trouble(TlsHandshakeError { message: words, permanent: lasts }: TlsHandshakeError) -> TargetError {
     let reason = if lasts {
         FailureReason::Credentials
     } else {

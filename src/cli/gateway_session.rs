@@ -19,7 +19,7 @@ use tokio::process::{Child, ChildStdout, Command};
 
 use super::{ClusterArgs, errors};
 use domicile_api::names::rights;
-use domicile_shared::postgres::client_config;
+use domicile_shared::postgres::tls_client_config;
 
 /// The token audience that gateways expect by default.
 const AUDIENCE: &str = "domicile";
@@ -54,7 +54,7 @@ impl Way {
     ) -> anyhow::Result<Self> {
         let (forward, port) = forward(namespace, service, cluster).await?;
         let host = format!("{service}.{namespace}.svc");
-        let tls = client_config(Some(authority.as_bytes()), None).map_err(anyhow::Error::msg)?;
+        let tls = tls_client_config(Some(authority.as_bytes()), None).map_err(anyhow::Error::msg)?;
         let client = reqwest::Client::builder()
             .tls_backend_preconfigured(tls)
             .resolve(&host, ([127, 0, 0, 1], port).into())

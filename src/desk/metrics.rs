@@ -104,7 +104,7 @@ pub fn router(view: View) -> Router {
         .route("/readyz", get(readyz))
         .route(
             "/metrics",
-            get(async |State(view): State<View>| telemetry::metrics(view.metrics.text())),
+            get(async |State(view): State<View>| telemetry::metrics_response(view.metrics.text())),
         )
         .with_state(view)
 }

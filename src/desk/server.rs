@@ -11,7 +11,7 @@ use domicile_rights::gateway::Addresses;
 use domicile_rights::gateway::auth::questions::Subject;
 use domicile_rights::gateway::serve::{Bounds, Phase, Server};
 use domicile_rights::gateway::tls;
-use domicile_shared::log_line::name_process;
+use domicile_shared::log_line::set_process_field;
 use kube::{Client, Config};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -60,8 +60,8 @@ pub async fn run_with(
 ) -> anyhow::Result<()> {
     let settings = Arc::new(args.read()?);
     let workflow = &settings.workflow;
-    name_process("namespace", &workflow.namespace);
-    name_process("workflow", &workflow.name);
+    set_process_field("namespace", &workflow.namespace);
+    set_process_field("workflow", &workflow.name);
     anyhow::ensure!(
         args.audiences.iter().any(|a| !a.is_empty()),
         "--audience must not be empty: the desk would accept tokens that were issued for other services"

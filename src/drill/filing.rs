@@ -26,7 +26,7 @@ use tracing::{info, warn};
 
 use domicile_api::failover_drill::RequestsMeasured;
 use domicile_api::names::drills::PEOPLE;
-use domicile_shared::postgres::{Session, refusal};
+use domicile_shared::postgres::{Session, redact_error};
 
 use crate::arrivals::{Arrival, Arrivals};
 use crate::identity::RunCertificate;
@@ -136,7 +136,7 @@ impl Filing {
         done.map_err(|e| {
             anyhow!(
                 "failed to insert the synthetic data subjects (their table may not exist yet): {}",
-                refusal(&e)
+                redact_error(&e)
             )
         })
     }
@@ -340,7 +340,7 @@ async fn texts(session: &Session, sql: &str) -> anyhow::Result<Vec<String>> {
     let rows = timeout(ANSWER * 4, session.client.query(sql, &[])).await;
     let rows =
         rows.context("timed out after 60 s reading the results of the synthetic requests")?;
-    let rows = rows.map_err(|e| anyhow!(refusal(&e)))?;
+    let rows = rows.map_err(|e| anyhow!(redact_error(&e)))?;
     let texts = rows.iter().map(|row| row.try_get(0));
     Ok(texts.collect::<Result<_, _>>()?)
 }

@@ -15,7 +15,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
-use domicile_shared::postgres::client_config;
+use domicile_shared::postgres::tls_client_config;
 
 /// The PEM contents of a run's Secret. Does not implement `Debug`, which would print the key.
 #[derive(Clone, Copy)]
@@ -37,7 +37,7 @@ impl RunCertificate<'_> {
     /// Returns the TLS configuration for connecting with the run's certificate.
     pub fn client(&self) -> anyhow::Result<Arc<ClientConfig>> {
         let pair = (self.cert, self.key);
-        let mut config = client_config(Some(self.ca), Some(pair)).map_err(|what| anyhow!(what))?;
+        let mut config = tls_client_config(Some(self.ca), Some(pair)).map_err(|what| anyhow!(what))?;
         config.resumption = Resumption::disabled();
         Ok(Arc::new(config))
     }

@@ -37,8 +37,8 @@ use tracing::info;
 
 use domicile_api::drill_progress::CONTROL_PORT;
 use domicile_api::names::{HTTP_PORT, POSTGRES_PORT, drills};
-use domicile_shared::http::{serve_one_peer, serve_routes};
-use domicile_shared::log_line::name_process;
+use domicile_shared::http::{serve_pinned_peer, serve_routes};
+use domicile_shared::log_line::set_process_field;
 use domicile_shared::postgres::ClientIdentity;
 use domicile_shared::tls::Certificate;
 
@@ -99,8 +99,8 @@ fn run_name(name: &str) -> Result<String, String> {
 /// Runs a drill client until `stop` is canceled or an hour has passed. Fails if the certificate
 /// cannot be loaded or a port cannot be bound.
 pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
-    name_process("store", &args.store);
-    name_process("run", &args.run);
+    set_process_field("store", &args.store);
+    set_process_field("run", &args.run);
     let place = args.tls.display();
     let files = Certificate::read(&args.tls)
         .with_context(|| format!("failed to read the certificate in {place}"))?;
@@ -138,7 +138,7 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
         listener.with_context(|| format!("failed to listen on {address}"))
     };
     let looks = serve_routes(listen(args.http).await?, ports::to_look(&client));
-    let orders = serve_one_peer(
+    let orders = serve_pinned_peer(
         listen(args.https).await?,
         ports::to_order(&client),
         certificate.server()?,

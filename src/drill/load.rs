@@ -13,7 +13,7 @@ use tokio_postgres::error::{Severity, SqlState};
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
-use domicile_shared::postgres::{Session, refusal};
+use domicile_shared::postgres::{Session, redact_error};
 
 use crate::account::Account;
 use crate::arrivals::{Arrival, Arrivals};
@@ -197,7 +197,7 @@ impl Load {
     async fn next(&self, session: &Session) -> Option<Arrival> {
         tokio::select! {
             biased;
-            () = session.called() => None,
+            () = session.wait_for_notification() => None,
             arrival = self.arrivals.next() => Some(arrival),
         }
     }
@@ -214,7 +214,7 @@ impl Load {
                 true
             }
             Ok(Err(refused)) => {
-                account.give_up(due, now, Some(refusal(&refused)));
+                account.give_up(due, now, Some(redact_error(&refused)));
                 goes_on(&refused)
             }
             Err(_) => {

@@ -12,7 +12,7 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 use tracing::info;
 
 use domicile_api::names::drills::CONNECTIONS;
-use domicile_shared::postgres::{Address, ClientIdentity, Database, Session, Trouble};
+use domicile_shared::postgres::{PgConnector, ClientIdentity, StoreDatabase, Session, ConnectError};
 
 /// Maximum number of concurrent sessions. This is half of the role's connection limit, because a
 /// server keeps a dropped session for a while.
@@ -22,7 +22,7 @@ const HOST: Duration = Duration::from_secs(2);
 
 /// Opens sessions to the current primary of a store.
 pub struct Search {
-    hosts: Address,
+    hosts: PgConnector,
     /// Whether the last attempt found a primary. If so, attempts are not rate-limited.
     found: watch::Sender<bool>,
     turns: Mutex<Interval>,
@@ -36,8 +36,8 @@ impl Search {
         port: u16,
         run: &str,
         identity: &ClientIdentity,
-    ) -> Result<Self, Trouble> {
-        let database = Database {
+    ) -> Result<Self, ConnectError> {
+        let database = StoreDatabase {
             hosts,
             port,
             name: run.to_owned(),
@@ -46,7 +46,7 @@ impl Search {
         let mut turns = interval(HOST / SESSIONS);
         turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Ok(Self {
-            hosts: Address::of_store_with(&database, run, identity, "domicile-drill")?,
+            hosts: PgConnector::for_store_with_identity(&database, run, identity, "domicile-drill")?,
             found: watch::Sender::new(false),
             turns: Mutex::new(turns),
         })
@@ -62,14 +62,14 @@ impl Search {
     }
 
     /// Makes one attempt to connect. Fails if no host is currently the primary.
-    pub async fn try_once(&self) -> Result<Session, Trouble> {
+    pub async fn try_once(&self) -> Result<Session, ConnectError> {
         let mut found = self.found.subscribe();
         tokio::select! {
             biased;
             () = async { drop(found.wait_for(|found| *found).await) } => {}
             _ = async { self.turns.lock().await.tick().await } => {}
         }
-        let session = self.hosts.primary(HOST).await;
+        let session = self.hosts.connect_primary(HOST).await;
         let before = self.found.send_replace(session.is_ok());
         if let Ok(session) = &session
             && !before

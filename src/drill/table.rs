@@ -8,7 +8,7 @@ use anyhow::{Context as _, anyhow, ensure};
 use futures::StreamExt as _;
 use tokio::time::timeout;
 
-use domicile_shared::postgres::{Session, refusal};
+use domicile_shared::postgres::{Session, redact_error};
 
 use crate::numbers::NumberSet;
 
@@ -39,7 +39,7 @@ pub async fn make(session: &Session) -> anyhow::Result<bool> {
     let made = timeout(ANSWER, made)
         .await
         .context("timed out after 10 s creating the drill table");
-    made?.map_err(|e| anyhow!(refusal(&e)))
+    made?.map_err(|e| anyhow!(redact_error(&e)))
 }
 
 /// Reads the whole table. Fails if it contains a row that the client cannot have written.
@@ -47,14 +47,14 @@ pub async fn read(session: &Session) -> anyhow::Result<Rows> {
     let sql = format!("copy {TABLE} to stdout");
     let lines = timeout(ANSWER, session.client.copy_out(&sql)).await;
     let lines = lines.context("timed out after 10 s querying the drill table")?;
-    let mut lines = std::pin::pin!(lines.map_err(|e| anyhow!(refusal(&e)))?);
+    let mut lines = std::pin::pin!(lines.map_err(|e| anyhow!(redact_error(&e)))?);
     let mut rows = Rows::default();
     while let Some(line) = timeout(ANSWER, lines.next())
         .await
         .context("timed out after 10 s waiting for the next row of the drill table")?
     {
         // PostgreSQL sends each row in a separate `CopyData` message.
-        let line = line.map_err(|e| anyhow!(refusal(&e)))?;
+        let line = line.map_err(|e| anyhow!(redact_error(&e)))?;
         let number = std::str::from_utf8(&line).unwrap_or_default().trim_end();
         let number = number
             .parse()

@@ -93,7 +93,7 @@ async fn startupz(state: State<ProbeState>) -> Response {
 }
 
 async fn metrics(State(state): State<ProbeState>) -> Response {
-    telemetry::metrics(state.metrics.render())
+    telemetry::metrics_response(state.metrics.render())
 }
 
 async fn status(State(state): State<ProbeState>) -> Response {

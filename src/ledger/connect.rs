@@ -22,8 +22,8 @@ use tokio_postgres::{AsyncMessage, Client};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::error::{CONNECTION_FAILED, LedgerError};
-use domicile_shared::postgres::Database;
-use domicile_shared::postgres::client_config;
+use domicile_shared::postgres::StoreDatabase;
+use domicile_shared::postgres::tls_client_config;
 use domicile_shared::tls::Certificate;
 
 /// The timeout of one connection attempt, including TLS and authentication.
@@ -112,7 +112,7 @@ impl LedgerConnection {
 
 impl PrimaryConnector {
     pub(super) fn new(
-        database: &Database,
+        database: &StoreDatabase,
         user: &str,
         tls_dir: &Path,
         application_name: &str,
@@ -267,7 +267,7 @@ impl PrimaryConnector {
             })?;
         let pair = (certificate.cert(), certificate.key());
         let mut config =
-            client_config(Some(certificate.ca()), Some(pair)).map_err(anyhow::Error::msg)?;
+            tls_client_config(Some(certificate.ca()), Some(pair)).map_err(anyhow::Error::msg)?;
         // A resumed TLS session would keep using a certificate that may no longer be valid.
         config.resumption = rustls::client::Resumption::disabled();
         Ok(MakeRustlsConnect::new(config))

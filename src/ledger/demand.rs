@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use serde::Deserialize;
 
 use domicile_rules::scaling::{Doubt, Due, Lane, Pace, Reading};
-use domicile_shared::postgres::{Session, code};
+use domicile_shared::postgres::{Session, sqlstate};
 
 const DEMAND_SQL: &str = "SELECT observer.demand()";
 /// The timeout for connecting and querying together.
@@ -65,7 +65,7 @@ impl DemandClient {
         let row = session.client.query_one(DEMAND_SQL, &[]).await;
         self.last_latency = started_at.elapsed();
         let row = row.map_err(|error| {
-            Doubt::Unread(match code(&error).map(|c| c.code()) {
+            Doubt::Unread(match sqlstate(&error).map(|c| c.code()) {
                 Some("42883" | "3F000") => {
                     "the ledger schema has not been created yet, or the store's instances still run an earlier release"
                 }
@@ -84,7 +84,7 @@ impl DemandClient {
     /// Never returns if no session is open.
     pub async fn notified(&self) {
         match &self.session {
-            Some(session) => session.called().await,
+            Some(session) => session.wait_for_notification().await,
             None => std::future::pending().await,
         }
     }

@@ -7,7 +7,7 @@
 
 use crate::model::Identifiers;
 use domicile_api::rights_targets::TableErasure;
-use domicile_shared::sealing::{self, Keys};
+use domicile_shared::sealing::{self, Keyring};
 use serde::{Deserialize, Serialize};
 use std::io::Read as _;
 
@@ -26,13 +26,13 @@ impl ErasureJournalEntry {
     pub fn encrypt(&self, recipient: &str) -> Result<Vec<u8>, String> {
         let plaintext = serde_json::to_vec(self)
             .map_err(|_| "failed to serialize the entry as JSON".to_owned())?;
-        sealing::seal(recipient, &plaintext)
+        sealing::encrypt(recipient, &plaintext)
     }
 
     /// Decrypts and parses an entry. Fails if no key matches or the content is invalid.
-    pub fn decrypt(keys: &Keys, ciphertext: &[u8]) -> Result<Self, String> {
+    pub fn decrypt(keys: &Keyring, ciphertext: &[u8]) -> Result<Self, String> {
         let mut plaintext = Vec::new();
-        let read = keys.open(ciphertext)?.read_to_end(&mut plaintext);
+        let read = keys.decrypt(ciphertext)?.read_to_end(&mut plaintext);
         read.map_err(|e| format!("is corrupt: {e}"))?;
         // Discard the parser's error, which could quote an identifier.
         serde_json::from_slice(&plaintext)
@@ -62,7 +62,7 @@ mod tests {
         }];
         let entry = ErasureJournalEntry { subjects, rules };
         let ciphertext = entry.encrypt(&key.public).unwrap();
-        let decrypt = |key: &KeyPair| ErasureJournalEntry::decrypt(&Keys::new([key.private()]).unwrap(), &ciphertext);
+        let decrypt = |key: &KeyPair| ErasureJournalEntry::decrypt(&Keyring::new([key.private()]).unwrap(), &ciphertext);
         assert_eq!(decrypt(&key), Ok(entry));
         assert!(decrypt(&other).is_err());
     }

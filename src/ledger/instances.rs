@@ -23,7 +23,7 @@ use tokio_postgres::types::ToSql;
 use super::connect::PrimaryConnector;
 use super::error::LedgerError;
 use super::pool::{Query, Pool};
-use domicile_shared::postgres::Database;
+use domicile_shared::postgres::StoreDatabase;
 
 /// The maximum age at which a result counts as current.
 pub const MAX_FRESH_AGE: Duration = Duration::from_secs(5);
@@ -137,7 +137,7 @@ impl LedgerReader {
     ///
     /// Fails if `database` lists no hosts.
     pub fn new(
-        database: &Database,
+        database: &StoreDatabase,
         user: &str,
         tls_dir: &Path,
         max_connections: usize,
@@ -148,7 +148,7 @@ impl LedgerReader {
             "no hosts are configured for the ledger"
         );
         let pool = |host: &String| {
-            let single_host = Database {
+            let single_host = StoreDatabase {
                 hosts: vec![host.clone()],
                 ..database.clone()
             };

@@ -88,7 +88,7 @@ pub use types::*;
 pub use wake::{WorkListener, WorkNotifier};
 pub use work::UPDATE_BATCH_SIZE;
 
-use domicile_shared::postgres::Database;
+use domicile_shared::postgres::StoreDatabase;
 
 /// A ledger client that authenticates with a role's client certificate. Clones share one connection
 /// pool.
@@ -104,7 +104,7 @@ impl Ledger {
     ///
     /// Fails if `database` lists no hosts.
     pub fn new(
-        database: &Database,
+        database: &StoreDatabase,
         user: &str,
         tls_dir: &Path,
         max_connections: usize,

@@ -379,7 +379,7 @@ pub(super) async fn check_compatibility(client: &Client) -> Result<(), LedgerErr
 
 /// Converts an error and drops PostgreSQL's message, which can quote data.
 pub(super) fn redact_error(error: &tokio_postgres::Error) -> anyhow::Error {
-    anyhow::Error::msg(domicile_shared::postgres::refusal(error))
+    anyhow::Error::msg(domicile_shared::postgres::redact_error(error))
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use tokio_postgres::types::{ToSql, Type};
 
 use domicile_rules::record::Head;
 use domicile_rules::record::file::{Entry, Signature};
-use domicile_shared::postgres::{Session, code};
+use domicile_shared::postgres::{Session, sqlstate};
 
 use super::Ledger;
 use super::error::LedgerError;
@@ -82,7 +82,7 @@ pub async fn store_signature(
 const UNEXPECTED_FORMAT: &str = "the audit log checkpoint data has an unexpected format";
 
 fn describe_error(error: &tokio_postgres::Error) -> &'static str {
-    match code(error).map(|c| c.code()) {
+    match sqlstate(error).map(|c| c.code()) {
         Some("42883" | "3F000") => {
             "the ledger schema has not been created yet, or the store's instances still run an earlier release"
         }

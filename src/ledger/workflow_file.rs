@@ -21,12 +21,12 @@ use domicile_api::rights_targets::{self, TableErasure};
 use domicile_api::rights_workflow::{AcceptedOmission, NobodyFound, Regime};
 use domicile_api::schema_pattern::SchemaPattern;
 use domicile_rules::deadlines::needs_approval_allowed;
-use domicile_shared::postgres::Database;
+use domicile_shared::postgres::StoreDatabase;
 
 pub use domicile_api::rights_targets::{KafkaCluster, ObjectStore, Service};
 
 /// A target's type and type-specific configuration.
-pub type System = rights_targets::System<Database>;
+pub type System = rights_targets::System<StoreDatabase>;
 
 /// A RightsWorkflow with all references resolved.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,7 +66,7 @@ pub struct Workflow {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_desk: bool,
     /// The connection parameters of the ledger.
-    pub ledger: Database,
+    pub ledger: StoreDatabase,
     pub targets: Vec<Target>,
 }
 
@@ -201,7 +201,7 @@ impl Target {
     /// requests.
     #[must_use]
     pub fn rules_digest(&self) -> String {
-        let mut rules = self.system.rules(|store| json!(store.place()));
+        let mut rules = self.system.rules(|store| json!(store.stable_identity()));
         // Open requests must be exported again when the list changes, or they would keep a newly withheld value.
         if !self.withhold.is_empty() {
             rules = json!({"rules": rules, "withhold": self.withhold});

@@ -65,5 +65,5 @@ async fn handle_readyz(State(health): State<HealthState>) -> (StatusCode, &'stat
 }
 
 async fn handle_metrics(State(health): State<HealthState>) -> Response {
-    domicile_shared::telemetry::metrics(health.metrics.render(jiff::Timestamp::now()))
+    domicile_shared::telemetry::metrics_response(health.metrics.render(jiff::Timestamp::now()))
 }

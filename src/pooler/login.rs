@@ -24,7 +24,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::process;
-use domicile_shared::postgres::client_config;
+use domicile_shared::postgres::tls_client_config;
 
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Size limit of one protocol message, and of the whole startup response.
@@ -142,7 +142,7 @@ impl Authenticator {
     async fn start_tls(&self, mut stream: TcpStream) -> anyhow::Result<TlsStream<TcpStream>> {
         // Read the CA bundle for each connection, because it can be rotated at any time.
         let ca = std::fs::read(self.tls_dir.join("ca.crt")).context("failed to read ca.crt")?;
-        let config = client_config(Some(&ca), None).map_err(anyhow::Error::msg)?;
+        let config = tls_client_config(Some(&ca), None).map_err(anyhow::Error::msg)?;
         let mut request = BytesMut::new();
         frontend::ssl_request(&mut request);
         stream.write_all(&request).await?;

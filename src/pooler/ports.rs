@@ -83,7 +83,7 @@ async fn metrics(console: &AdminConsole, route: &watch::Receiver<Route>) -> Resp
     }
     let mut text = String::new();
     match encode(&mut text, &registry) {
-        Ok(()) => telemetry::metrics(text),
+        Ok(()) => telemetry::metrics_response(text),
         Err(e) => unavailable(&e.to_string()),
     }
 }

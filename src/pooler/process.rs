@@ -20,7 +20,7 @@ use tracing::{info, warn};
 
 use crate::configuration::{PoolSettings, PgBouncerVersion, render_auth_file};
 use domicile_shared::files;
-use domicile_shared::tls::{Credentials, Passwords};
+use domicile_shared::tls::{Credentials, RolePasswords};
 
 /// Directories in which common images install PgBouncer.
 const SEARCH_DIRS: [&str; 5] = [
@@ -133,7 +133,7 @@ pub fn read_passwords(app_secret_dir: &Path, roles: &Path) -> anyhow::Result<BTr
         format!("the Secret mounted at {secret_path} does not contain a username and password")
     })?;
     let roles =
-        Passwords::read(roles).with_context(|| format!("failed to read {}", roles.display()))?;
+        RolePasswords::read(roles).with_context(|| format!("failed to read {}", roles.display()))?;
     let mut passwords = roles.0;
     passwords.insert(credentials.username, credentials.password);
     Ok(passwords)

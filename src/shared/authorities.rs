@@ -13,30 +13,30 @@ use x509_parser::pem::Pem;
 
 /// Maximum number of CAs that are reported. A rotation involves two, or three if another rotation
 /// interrupts it.
-pub const MOST: usize = 8;
+pub const MAX_CAS: usize = 8;
 
 /// Returns the hex key identifiers of the CAs in a PEM bundle, sorted and deduplicated. Entries
 /// that are not certificates are skipped.
 #[must_use]
-pub fn authorities(bundle: &[u8]) -> Vec<String> {
-    let all = Pem::iter_from_buffer(bundle)
+pub fn bundle_key_ids(bundle: &[u8]) -> Vec<String> {
+    let ids = Pem::iter_from_buffer(bundle)
         .filter_map(Result::ok)
-        .filter_map(|pem| id(&pem.parse_x509().ok()?));
-    let all: BTreeSet<String> = all.collect();
-    all.into_iter().take(MOST).collect()
+        .filter_map(|pem| subject_key_id(&pem.parse_x509().ok()?));
+    let ids: BTreeSet<String> = ids.collect();
+    ids.into_iter().take(MAX_CAS).collect()
 }
 
 /// Returns the hex key identifier of the CA that signed the first certificate.
 #[must_use]
-pub fn signer(certificate: &[u8]) -> Option<String> {
+pub fn issuer_key_id(certificate: &[u8]) -> Option<String> {
     let (_, pem) = x509_parser::pem::parse_x509_pem(certificate).ok()?;
     let parsed = pem.parse_x509().ok()?;
     parsed
         .extensions()
         .iter()
         .find_map(|e| match e.parsed_extension() {
-            ParsedExtension::AuthorityKeyIdentifier(known) => {
-                known.key_identifier.as_ref().map(|id| hex(id.0))
+            ParsedExtension::AuthorityKeyIdentifier(extension) => {
+                extension.key_identifier.as_ref().map(|id| hex(id.0))
             }
             _ => None,
         })
@@ -44,19 +44,19 @@ pub fn signer(certificate: &[u8]) -> Option<String> {
 
 /// Returns the hex identifier of a CA's own key.
 #[must_use]
-pub fn id(authority: &X509Certificate<'_>) -> Option<String> {
-    authority
+pub fn subject_key_id(ca: &X509Certificate<'_>) -> Option<String> {
+    ca
         .extensions()
         .iter()
         .find_map(|e| match e.parsed_extension() {
-            ParsedExtension::SubjectKeyIdentifier(own) => Some(hex(own.0)),
+            ParsedExtension::SubjectKeyIdentifier(key_id) => Some(hex(key_id.0)),
             _ => None,
         })
 }
 
 fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut all, b| {
-        let _ = write!(all, "{b:02x}");
-        all
+    bytes.iter().fold(String::new(), |mut text, b| {
+        let _ = write!(text, "{b:02x}");
+        text
     })
 }

@@ -6,7 +6,7 @@ use nix::time::{ClockId, clock_gettime};
 /// see the same value, so they can exchange deadlines.
 #[must_use]
 pub fn boottime_ms() -> u64 {
-    let read = clock_gettime(ClockId::CLOCK_BOOTTIME).ok().and_then(|t| {
+    let millis = clock_gettime(ClockId::CLOCK_BOOTTIME).ok().and_then(|t| {
         let seconds = u64::try_from(t.tv_sec()).ok()?;
         let nanos = u64::try_from(t.tv_nsec()).ok()?;
         Some(
@@ -17,7 +17,7 @@ pub fn boottime_ms() -> u64 {
     });
     // Linux has had this clock since 2.6.39. If it is unavailable, fail safe by treating every
     // lease as expired.
-    read.unwrap_or(u64::MAX)
+    millis.unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
@@ -25,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_agrees_with_the_kernels_own_word() {
+    fn matches_proc_uptime() {
         let before = boottime_ms();
         let text = std::fs::read_to_string("/proc/uptime").unwrap();
         let uptime: f64 = text.split(' ').next().unwrap().parse().unwrap();

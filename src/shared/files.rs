@@ -9,7 +9,7 @@ use std::path::Path;
 /// Atomically replaces `path` with `bytes`. Once this returns, the new content survives a power
 /// failure. An error never leaves a partially written file at `path`.
 pub fn replace_durably(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
-    let tmp = write_beside(path, bytes, mode)?;
+    let tmp = write_temp_file(path, bytes, mode)?;
     File::open(&tmp)?.sync_all()?;
     std::fs::rename(&tmp, path)?;
     sync_parent(path)
@@ -18,11 +18,11 @@ pub fn replace_durably(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
 /// Atomically replaces `path` with `bytes`, without `fsync`. Intended for in-memory file systems.
 /// After an error, the old content remains.
 pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
-    let tmp = write_beside(path, bytes, mode)?;
+    let tmp = write_temp_file(path, bytes, mode)?;
     std::fs::rename(&tmp, path)
 }
 
-fn write_beside(path: &Path, bytes: &[u8], mode: u32) -> io::Result<std::path::PathBuf> {
+fn write_temp_file(path: &Path, bytes: &[u8], mode: u32) -> io::Result<std::path::PathBuf> {
     let mut name = path
         .file_name()
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the path has no file name"))?
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_mode_is_as_asked_and_a_leftover_does_not_matter() {
+    fn replace_sets_mode_and_ignores_stale_temp_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("key");
         std::fs::write(dir.path().join("key.tmp"), "half").unwrap();

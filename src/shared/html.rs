@@ -2,7 +2,7 @@
 
 /// Escapes text for use in element content or in a quoted attribute value.
 #[must_use]
-pub fn escaped(text: &str) -> String {
+pub fn escape_html(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 16);
     for c in text.chars() {
         match c {
@@ -25,11 +25,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn markup_stays_text() {
+    fn escapes_markup_and_control_characters() {
         assert_eq!(
-            escaped("<b title='a' id=\"b\">&amp;\u{0}\u{1b}[1m\n"),
+            escape_html("<b title='a' id=\"b\">&amp;\u{0}\u{1b}[1m\n"),
             "&lt;b title=&#39;a&#39; id=&quot;b&quot;&gt;&amp;amp;\u{fffd}\u{fffd}[1m\n"
         );
-        assert_eq!(escaped("Ünïcode 東京"), "Ünïcode 東京");
+        assert_eq!(escape_html("Ünïcode 東京"), "Ünïcode 東京");
     }
 }

@@ -19,9 +19,9 @@ use tokio_rustls::TlsAcceptor;
 use tracing::{debug, warn};
 
 /// A connection is closed after this time, even if it is active.
-const CONNECTION: Duration = Duration::from_secs(60);
-const CONNECTIONS: usize = 32;
-const HANDSHAKE: Duration = Duration::from_secs(5);
+const MAX_CONNECTION_AGE: Duration = Duration::from_secs(60);
+const MAX_CONNECTIONS: usize = 32;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves `app` indefinitely. Connections are limited in number and duration, so that other clients
 /// cannot block the probes for long.
@@ -31,7 +31,7 @@ pub async fn serve_routes(listener: TcpListener, app: Router) {
 
 /// Like [`serve_routes`], but over TLS and only to a client that presents exactly the certificate
 /// `peer`. `tls` must request a client certificate.
-pub async fn serve_one_peer(
+pub async fn serve_pinned_peer(
     listener: TcpListener,
     app: Router,
     tls: Arc<ServerConfig>,
@@ -41,12 +41,12 @@ pub async fn serve_one_peer(
     let admit = move |stream| {
         let (handshake, peer) = (acceptor.accept(stream), peer.clone());
         async move {
-            let Ok(Ok(stream)) = tokio::time::timeout(HANDSHAKE, handshake).await else {
+            let Ok(Ok(stream)) = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await else {
                 debug!("TLS handshake failed");
                 return None;
             };
-            let shown = stream.get_ref().1.peer_certificates();
-            if shown.and_then(<[_]>::first) != Some(&peer) {
+            let peer_certificates = stream.get_ref().1.peer_certificates();
+            if peer_certificates.and_then(<[_]>::first) != Some(&peer) {
                 warn!("rejected a client that did not present the expected certificate");
                 return None;
             }
@@ -65,13 +65,13 @@ async fn serve<S>(
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let room = Arc::new(Semaphore::new(CONNECTIONS));
+    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     // Connections are aborted with the server. One that outlived it would keep reporting stale
     // state.
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}
-        let Ok(permit) = room.clone().acquire_owned().await else {
+        let Ok(permit) = permits.clone().acquire_owned().await else {
             return;
         };
         let stream = match listener.accept().await {
@@ -96,7 +96,7 @@ async fn serve<S>(
                 .header_read_timeout(Duration::from_secs(5))
                 .max_buf_size(16 << 10)
                 .serve_connection(TokioIo::new(stream), service);
-            match tokio::time::timeout(CONNECTION, connection).await {
+            match tokio::time::timeout(MAX_CONNECTION_AGE, connection).await {
                 Ok(Ok(())) | Err(_) => {}
                 Ok(Err(e)) => debug!(error = %e, "HTTP connection failed"),
             }
@@ -119,15 +119,15 @@ mod tests {
             .unwrap();
         let app = Router::new().route("/", get(async || "so it is"));
         let server = tokio::spawn(serve_routes(listener, app));
-        let question = b"GET / HTTP/1.1\r\nhost: it\r\n\r\n";
-        stream.write_all(question).await.unwrap();
-        let mut answer = Vec::new();
-        while !answer.ends_with(b"so it is") {
-            assert!(stream.read_buf(&mut answer).await.unwrap() > 0);
+        let request = b"GET / HTTP/1.1\r\nhost: it\r\n\r\n";
+        stream.write_all(request).await.unwrap();
+        let mut response = Vec::new();
+        while !response.ends_with(b"so it is") {
+            assert!(stream.read_buf(&mut response).await.unwrap() > 0);
         }
         server.abort();
         let mut rest = Vec::new();
-        let ended = tokio::time::timeout(HANDSHAKE, stream.read_to_end(&mut rest));
-        assert!(ended.await.is_ok(), "the connection is still open");
+        let closed = tokio::time::timeout(HANDSHAKE_TIMEOUT, stream.read_to_end(&mut rest));
+        assert!(closed.await.is_ok(), "the connection is still open");
     }
 }

@@ -15,33 +15,33 @@ use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, FormattedFi
 use tracing_subscriber::registry::LookupSpan;
 
 /// Fields that are written first.
-const FIRST: [&str; 3] = ["timestamp", "level", "message"];
+const LEADING_FIELDS: [&str; 3] = ["timestamp", "level", "message"];
 /// The field that names the target system of a line. If there is none, it holds the `tracing`
 /// target (usually the module path).
-const TARGET: &str = "target";
+const TARGET_FIELD: &str = "target";
 
 /// Fields that are added to every line of this process.
-static PROCESS: RwLock<BTreeMap<&str, String>> = RwLock::new(BTreeMap::new());
+static PROCESS_FIELDS: RwLock<BTreeMap<&str, String>> = RwLock::new(BTreeMap::new());
 
 /// Adds a field to all subsequent log lines of this process.
-pub fn name_process(field: &'static str, value: &str) {
-    let mut process = PROCESS.write().unwrap_or_else(PoisonError::into_inner);
-    process.insert(field, value.to_owned());
+pub fn set_process_field(field: &'static str, value: &str) {
+    let mut process_fields = PROCESS_FIELDS.write().unwrap_or_else(PoisonError::into_inner);
+    process_fields.insert(field, value.to_owned());
 }
 
 /// The JSON event formatter. If field names collide, the event's field wins, then that of the
 /// innermost span.
 #[derive(Debug)]
-pub struct JsonLine(Format<Json>);
+pub struct JsonLogFormat(Format<Json>);
 
-impl Default for JsonLine {
+impl Default for JsonLogFormat {
     fn default() -> Self {
-        let own = format().json().flatten_event(true);
-        Self(own.with_current_span(false).with_span_list(false))
+        let inner = format().json().flatten_event(true);
+        Self(inner.with_current_span(false).with_span_list(false))
     }
 }
 
-impl<S, N> FormatEvent<S, N> for JsonLine
+impl<S, N> FormatEvent<S, N> for JsonLogFormat
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
@@ -52,39 +52,39 @@ where
         mut writer: Writer<'_>,
         event: &Event<'_>,
     ) -> fmt::Result {
-        let mut own = String::new();
-        self.0.format_event(context, Writer::new(&mut own), event)?;
-        let mut line = fields(&own)?;
-        let part = line.remove(TARGET);
+        let mut event_json = String::new();
+        self.0.format_event(context, Writer::new(&mut event_json), event)?;
+        let mut line = parse_fields(&event_json)?;
+        let module_target = line.remove(TARGET_FIELD);
         for span in context.event_scope().into_iter().flatten() {
-            if let Some(known) = span.extensions().get::<FormattedFields<N>>() {
-                add(&mut line, fields(known)?);
+            if let Some(extra_fields) = span.extensions().get::<FormattedFields<N>>() {
+                insert_missing(&mut line, parse_fields(extra_fields)?);
             }
         }
-        let process = PROCESS.read().unwrap_or_else(PoisonError::into_inner);
-        let known = process.iter().map(|(name, value)| (*name, value.as_str()));
-        add(
+        let process_fields = PROCESS_FIELDS.read().unwrap_or_else(PoisonError::into_inner);
+        let extra_fields = process_fields.iter().map(|(name, value)| (*name, value.as_str()));
+        insert_missing(
             &mut line,
-            known.map(|(name, value)| (name.into(), value.into())),
+            extra_fields.map(|(name, value)| (name.into(), value.into())),
         );
-        add(&mut line, part.map(|part| (TARGET.into(), part)));
+        insert_missing(&mut line, module_target.map(|module_target| (TARGET_FIELD.into(), module_target)));
 
-        let mut before = '{';
-        let first = FIRST.map(|name| line.remove_entry(name));
-        for (name, value) in first.into_iter().flatten().chain(line) {
-            write!(writer, "{before}{}:{value}", Value::String(name))?;
-            before = ',';
+        let mut separator = '{';
+        let leading = LEADING_FIELDS.map(|name| line.remove_entry(name));
+        for (name, value) in leading.into_iter().flatten().chain(line) {
+            write!(writer, "{separator}{}:{value}", Value::String(name))?;
+            separator = ',';
         }
         writeln!(writer, "}}")
     }
 }
 
-fn fields(text: &str) -> Result<Map<String, Value>, fmt::Error> {
+fn parse_fields(text: &str) -> Result<Map<String, Value>, fmt::Error> {
     serde_json::from_str(text).map_err(|_| fmt::Error)
 }
 
-fn add(line: &mut Map<String, Value>, more: impl IntoIterator<Item = (String, Value)>) {
-    for (name, value) in more {
+fn insert_missing(line: &mut Map<String, Value>, fields: impl IntoIterator<Item = (String, Value)>) {
+    for (name, value) in fields {
         line.entry(name).or_insert(value);
     }
 }
@@ -99,9 +99,9 @@ mod tests {
     use tracing_subscriber::fmt::format::JsonFields;
 
     #[derive(Clone, Default)]
-    struct Written(Arc<Mutex<Vec<u8>>>);
+    struct LogBuffer(Arc<Mutex<Vec<u8>>>);
 
-    impl io::Write for Written {
+    impl io::Write for LogBuffer {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0.lock().unwrap().extend_from_slice(bytes);
             Ok(bytes.len())
@@ -112,16 +112,16 @@ mod tests {
     }
 
     /// Runs `work` and returns the lines that it logs, without their timestamps.
-    fn lines(work: impl FnOnce()) -> Vec<Value> {
-        let written = Written::default();
-        let to = written.clone();
+    fn capture_lines(work: impl FnOnce()) -> Vec<Value> {
+        let buffer = LogBuffer::default();
+        let writer = buffer.clone();
         let subscriber = tracing_subscriber::fmt()
             .fmt_fields(JsonFields::new())
-            .event_format(JsonLine::default())
-            .with_writer(move || to.clone())
+            .event_format(JsonLogFormat::default())
+            .with_writer(move || writer.clone())
             .finish();
         tracing::subscriber::with_default(subscriber, work);
-        let text = String::from_utf8(written.0.lock().unwrap().clone()).unwrap();
+        let text = String::from_utf8(buffer.0.lock().unwrap().clone()).unwrap();
         let parse = |line: &str| {
             assert!(line.starts_with(r#"{"timestamp":"#), "{line}");
             let mut line: Value = serde_json::from_str(line).unwrap();
@@ -132,9 +132,9 @@ mod tests {
     }
 
     #[test]
-    fn a_line_says_what_the_spans_around_it_and_the_process_know() {
-        name_process("workflow", "consumers");
-        let lines = lines(|| {
+    fn line_includes_span_and_process_fields() {
+        set_process_field("workflow", "consumers");
+        let lines = capture_lines(|| {
             info!("begins");
             let shop = error_span!("target", target = "shop", region = "eu").entered();
             let batch = error_span!("batch", request = field::Empty).entered();
@@ -144,9 +144,9 @@ mod tests {
             drop((batch, shop));
             info!(target: "postgres", "ready");
         });
-        let part = module_path!();
+        let module_target = module_path!();
         let expected = [
-            json!({"level": "INFO", "message": "begins", "target": part, "workflow": "consumers"}),
+            json!({"level": "INFO", "message": "begins", "target": module_target, "workflow": "consumers"}),
             json!({"level": "INFO", "message": "done", "steps": 2, "request": "1 2", "target": "shop", "region": "eu",
                    "workflow": "consumers"}),
             json!({"level": "WARN", "message": "a \"step\"\nfailed", "request": "2", "target": "shop", "region": "eu",

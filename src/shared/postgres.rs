@@ -24,12 +24,12 @@ use tokio_postgres::error::{DbError, SqlState};
 use tokio_postgres::{AsyncMessage, Client, Config, Connection, NoTls, Socket};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use crate::tls_trouble::TlsTrouble;
+use crate::tls_trouble::TlsHandshakeError;
 
 /// The location of a database in a store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Database {
+pub struct StoreDatabase {
     /// Host names of the instances, any of which may be the primary. Their certificates contain
     /// these names.
     pub hosts: Vec<String>,
@@ -43,11 +43,11 @@ pub struct Database {
     pub kept_volumes: Vec<String>,
 }
 
-impl Database {
+impl StoreDatabase {
     /// Returns an identity that does not depend on the number of instances: the host names without
     /// their ordinals, and the database name.
     #[must_use]
-    pub fn place(&self) -> (BTreeSet<String>, &str) {
+    pub fn stable_identity(&self) -> (BTreeSet<String>, &str) {
         let store = |host: &String| {
             let (instance, rest) = host.split_once('.').unwrap_or((host, ""));
             let store = instance
@@ -61,7 +61,7 @@ impl Database {
 
 /// Why a connection failed. Messages may name hosts, files and roles, but contain no secrets.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Trouble {
+pub enum ConnectError {
     /// A file or URL in the configuration is invalid.
     #[error("{0}")]
     Setup(String),
@@ -76,10 +76,10 @@ pub enum Trouble {
     Unreachable(String),
 }
 
-impl Trouble {
+impl ConnectError {
     /// Ranks errors by how informative they are. The highest-ranking error of all hosts is
     /// reported.
-    fn weight(&self) -> u8 {
+    fn specificity(&self) -> u8 {
         match self {
             Self::Unreachable(_) => 0,
             Self::Setup(_) => 1,
@@ -99,13 +99,13 @@ pub struct ClientIdentity {
 }
 
 /// Opens connections to the primary of one database.
-pub struct Address {
+pub struct PgConnector {
     /// Connection parameters, without the hosts.
     config: Config,
     hosts: Vec<NamedHost>,
     tls: Option<MakeRustlsConnect>,
     /// The hint to include in an error about an unknown CA.
-    remedy: &'static str,
+    unknown_ca_remedy: &'static str,
 }
 
 /// One host. Its certificate is verified against `name`.
@@ -141,47 +141,47 @@ impl Session {
     }
 
     /// Waits until a `NOTIFY` has arrived since the last call, or until the connection closes.
-    pub async fn called(&self) {
+    pub async fn wait_for_notification(&self) {
         self.notified.notified().await;
     }
 }
 
-impl Address {
+impl PgConnector {
     /// Creates a connector for a store's database that authenticates as `role` with the certificate
     /// in `tls_dir` (`ca.crt`, `tls.crt`, `tls.key`). Fails if a file is missing or invalid.
-    pub fn of_store(
-        database: &Database,
+    pub fn for_store(
+        database: &StoreDatabase,
         role: &str,
-        tls: &Path,
+        tls_dir: &Path,
         application_name: &str,
-    ) -> Result<Self, Trouble> {
+    ) -> Result<Self, ConnectError> {
         let read = |name: &str| {
-            let path = tls.join(name);
+            let path = tls_dir.join(name);
             std::fs::read(&path)
-                .map_err(|e| Trouble::Setup(format!("failed to read {}: {e}", path.display())))
+                .map_err(|e| ConnectError::Setup(format!("failed to read {}: {e}", path.display())))
         };
         let identity = ClientIdentity {
             ca: read("ca.crt")?,
             certificate: read("tls.crt")?,
             key: read("tls.key")?,
         };
-        Self::of_store_with(database, role, &identity, application_name).map_err(|trouble| {
-            match trouble {
-                Trouble::Setup(what) => Trouble::Setup(format!("{}: {what}", tls.display())),
+        Self::for_store_with_identity(database, role, &identity, application_name).map_err(|error| {
+            match error {
+                ConnectError::Setup(message) => ConnectError::Setup(format!("{}: {message}", tls_dir.display())),
                 other => other,
             }
         })
     }
 
     /// Like [`PgConnector::for_store`], with a certificate that is held in memory.
-    pub fn of_store_with(
-        database: &Database,
+    pub fn for_store_with_identity(
+        database: &StoreDatabase,
         role: &str,
         identity: &ClientIdentity,
         application_name: &str,
-    ) -> Result<Self, Trouble> {
+    ) -> Result<Self, ConnectError> {
         let pair = (&identity.certificate[..], &identity.key[..]);
-        let client = client_config(Some(&identity.ca), Some(pair)).map_err(Trouble::Setup)?;
+        let tls_config = tls_client_config(Some(&identity.ca), Some(pair)).map_err(ConnectError::Setup)?;
         let mut config = Config::new();
         config
             .user(role)
@@ -196,8 +196,8 @@ impl Address {
         Ok(Self {
             config,
             hosts: hosts.collect(),
-            tls: Some(connector(client)),
-            remedy: "check that ca.crt contains the store's CA certificate",
+            tls: Some(tls_connector(tls_config)),
+            unknown_ca_remedy: "check that ca.crt contains the store's CA certificate",
         })
     }
 
@@ -205,59 +205,59 @@ impl Address {
     /// `ca` (PEM), or against the system roots if `ca` is `None`.
     ///
     /// Errors never quote the URL, because it contains a password.
-    pub fn of_url(url: &str, ca: Option<&[u8]>, application_name: &str) -> Result<Self, Trouble> {
-        let setup = |what: &str| Trouble::Setup(format!("the database URL {what}"));
+    pub fn from_url(url: &str, ca: Option<&[u8]>, application_name: &str) -> Result<Self, ConnectError> {
+        let url_error = |message: &str| ConnectError::Setup(format!("the database URL {message}"));
         let url = url.trim();
         if !url.starts_with("postgresql://") && !url.starts_with("postgres://") {
-            return Err(setup("must start with postgresql://"));
+            return Err(url_error("must start with postgresql://"));
         }
-        let url = normalised(url, ca.is_some()).map_err(|what| setup(&what))?;
-        let given = Config::from_str(&url).map_err(|_| {
-            setup(
+        let url = normalize_url(url, ca.is_some()).map_err(|message| url_error(&message))?;
+        let parsed = Config::from_str(&url).map_err(|_| {
+            url_error(
                 "is invalid; use postgresql://USER:PASSWORD@HOST:PORT/DATABASE and percent-encode special characters in the password (%XX)",
             )
         })?;
-        let hosts = named_hosts(&given).map_err(setup)?;
-        let Some(user) = given.get_user() else {
-            return Err(setup("does not specify a user"));
+        let hosts = named_hosts(&parsed).map_err(url_error)?;
+        let Some(user) = parsed.get_user() else {
+            return Err(url_error("does not specify a user"));
         };
         let mut config = Config::new();
         config
             .user(user)
-            .dbname(given.get_dbname().unwrap_or(user))
-            .application_name(given.get_application_name().unwrap_or(application_name))
-            .ssl_mode(given.get_ssl_mode())
-            .ssl_negotiation(given.get_ssl_negotiation())
-            .channel_binding(given.get_channel_binding());
-        if let Some(password) = given.get_password() {
+            .dbname(parsed.get_dbname().unwrap_or(user))
+            .application_name(parsed.get_application_name().unwrap_or(application_name))
+            .ssl_mode(parsed.get_ssl_mode())
+            .ssl_negotiation(parsed.get_ssl_negotiation())
+            .channel_binding(parsed.get_channel_binding());
+        if let Some(password) = parsed.get_password() {
             config.password(password);
         }
-        if let Some(options) = given.get_options() {
+        if let Some(options) = parsed.get_options() {
             config.options(options);
         }
-        let tls = if given.get_ssl_mode() == SslMode::Disable {
+        let tls = if parsed.get_ssl_mode() == SslMode::Disable {
             None
         } else {
             config.ssl_mode(SslMode::Require);
-            let client = client_config(ca, None).map_err(|what| {
-                Trouble::Setup(format!(
-                    "failed to load the database's CA certificate: {what}"
+            let tls_config = tls_client_config(ca, None).map_err(|message| {
+                ConnectError::Setup(format!(
+                    "failed to load the database's CA certificate: {message}"
                 ))
             })?;
-            Some(connector(client))
+            Some(tls_connector(tls_config))
         };
         Ok(Self {
             config,
             hosts,
             tls,
-            remedy: "add the CA certificate (PEM) as ca.crt to the Secret that holds the URL",
+            unknown_ca_remedy: "add the CA certificate (PEM) as ca.crt to the Secret that holds the URL",
         })
     }
 
     /// Creates a connector for a local server, given the directory and port of its Unix socket.
     #[must_use]
-    pub fn of_socket(
-        folder: &Path,
+    pub fn from_socket(
+        socket_dir: &Path,
         port: u16,
         database: &str,
         role: &str,
@@ -273,57 +273,57 @@ impl Address {
             config,
             hosts: vec![NamedHost {
                 // The driver treats a host that starts with a slash as a socket directory.
-                name: folder.display().to_string(),
+                name: socket_dir.display().to_string(),
                 address: None,
                 port,
             }],
             tls: None,
-            remedy: "",
+            unknown_ca_remedy: "",
         }
     }
 
     #[must_use]
-    pub fn hosts(&self) -> usize {
+    pub fn host_count(&self) -> usize {
         self.hosts.len()
     }
 
     /// Sets the startup options (`-c name=value ...`), replacing any from the URL.
     #[must_use]
-    pub fn options(mut self, options: &str) -> Self {
+    pub fn with_options(mut self, options: &str) -> Self {
         self.config.options(options);
         self
     }
 
     /// Connects to whichever host is the primary. If none accepts within `timeout`, returns the
     /// most specific error.
-    pub async fn primary(&self, within: Duration) -> Result<Session, Trouble> {
+    pub async fn connect_primary(&self, timeout: Duration) -> Result<Session, ConnectError> {
         let mut attempts: FuturesUnordered<_> = self
             .hosts
             .iter()
             .map(|host| async move {
-                let answer = tokio::time::timeout(within, self.connect(host)).await;
-                answer.unwrap_or_else(|_| {
-                    Err(Trouble::Unreachable(format!(
-                        "timed out after {within:?} connecting to {}",
+                let result = tokio::time::timeout(timeout, self.connect_host(host)).await;
+                result.unwrap_or_else(|_| {
+                    Err(ConnectError::Unreachable(format!(
+                        "timed out after {timeout:?} connecting to {}",
                         host.name
                     )))
                 })
             })
             .collect();
-        let mut worst = Trouble::Unreachable("no database host is configured".into());
+        let mut best_error = ConnectError::Unreachable("no database host is configured".into());
         let mut first = true;
-        while let Some(answer) = attempts.next().await {
-            match answer {
+        while let Some(result) = attempts.next().await {
+            match result {
                 Ok(session) => return Ok(session),
-                Err(trouble) if first || trouble.weight() > worst.weight() => worst = trouble,
+                Err(error) if first || error.specificity() > best_error.specificity() => best_error = error,
                 Err(_) => {}
             }
             first = false;
         }
-        Err(worst)
+        Err(best_error)
     }
 
-    async fn connect(&self, host: &NamedHost) -> Result<Session, Trouble> {
+    async fn connect_host(&self, host: &NamedHost) -> Result<Session, ConnectError> {
         let mut config = self.config.clone();
         config
             .host(&host.name)
@@ -332,31 +332,31 @@ impl Address {
         if let Some(address) = host.address {
             config.hostaddr(address);
         }
-        let trouble = |e| why(&e, host, self);
+        let map_error = |e| classify_connect_error(&e, host, self);
         match &self.tls {
             Some(tls) => {
                 // Boxed because the TLS handshake's future is large.
                 let connecting = Box::pin(config.connect(tls.clone()));
-                let (client, connection) = connecting.await.map_err(trouble)?;
-                Ok(session(client, connection, host))
+                let (client, connection) = connecting.await.map_err(map_error)?;
+                Ok(spawn_session(client, connection, host))
             }
             None => {
                 let connecting = Box::pin(config.connect(NoTls));
-                let (client, connection) = connecting.await.map_err(trouble)?;
-                Ok(session(client, connection, host))
+                let (client, connection) = connecting.await.map_err(map_error)?;
+                Ok(spawn_session(client, connection, host))
             }
         }
     }
 }
 
-fn session<S>(client: Client, mut connection: Connection<Socket, S>, host: &NamedHost) -> Session
+fn spawn_session<S>(client: Client, mut connection: Connection<Socket, S>, host: &NamedHost) -> Session
 where
     S: tokio_postgres::tls::TlsStream + Unpin + Send + 'static,
 {
     let unreplicated = Arc::new(AtomicBool::new(false));
     let flag = unreplicated.clone();
     let notified = Arc::new(tokio::sync::Notify::new());
-    let call = notified.clone();
+    let notifier = notified.clone();
     let driver = tokio::spawn(async move {
         let mut messages =
             futures::stream::poll_fn(move |context| connection.poll_message(context));
@@ -366,12 +366,12 @@ where
                 AsyncMessage::Notice(notice) if notice.routine() == Some("SyncRepWaitForLSN") => {
                     flag.store(true, Ordering::Release);
                 }
-                AsyncMessage::Notification(_) => call.notify_one(),
+                AsyncMessage::Notification(_) => notifier.notify_one(),
                 _ => {}
             }
         }
         // Wake the listener, because no more notifications will arrive.
-        call.notify_one();
+        notifier.notify_one();
     });
     Session {
         client,
@@ -384,19 +384,19 @@ where
 
 /// Describes an error by its SQLSTATE only, because PostgreSQL's own messages may quote values.
 #[must_use]
-pub fn refusal(error: &tokio_postgres::Error) -> String {
-    match code(error) {
+pub fn redact_error(error: &tokio_postgres::Error) -> String {
+    match sqlstate(error) {
         Some(code) => format!(
             "PostgreSQL rejected a statement: {}",
-            explained(code.code())
+            describe_sqlstate(code.code())
         ),
         None => "the connection to PostgreSQL failed".to_owned(),
     }
 }
 
 /// Formats a SQLSTATE, with an explanation if users can act on it.
-fn explained(code: &str) -> String {
-    let means = match code {
+fn describe_sqlstate(code: &str) -> String {
+    let meaning = match code {
         "25006" => "the server is read-only",
         "3F000" => "a schema does not exist",
         "42501" => "permission denied",
@@ -410,20 +410,20 @@ fn explained(code: &str) -> String {
         "57014" => "the statement timed out or was canceled",
         _ => return format!("error {code}"),
     };
-    format!("{means} ({code})")
+    format!("{meaning} ({code})")
 }
 
 /// Returns the error's SQLSTATE, which is safe to report. Returns `None` if the error did not come
 /// from the server.
 #[must_use]
-pub fn code(error: &tokio_postgres::Error) -> Option<&SqlState> {
+pub fn sqlstate(error: &tokio_postgres::Error) -> Option<&SqlState> {
     error.as_db_error().map(DbError::code)
 }
 
-fn why(error: &tokio_postgres::Error, host: &NamedHost, address: &Address) -> Trouble {
-    let (name, config) = (&host.name, &address.config);
+fn classify_connect_error(error: &tokio_postgres::Error, host: &NamedHost, connector: &PgConnector) -> ConnectError {
+    let (name, config) = (&host.name, &connector.config);
     let role = config.get_user().unwrap_or_default();
-    let Some(code) = code(error) else {
+    let Some(code) = sqlstate(error) else {
         // Without a SQLSTATE, report only text that comes from the driver or the operating system.
         let cause = std::error::Error::source(error);
         let io = cause.and_then(|c| c.downcast_ref::<std::io::Error>());
@@ -431,45 +431,45 @@ fn why(error: &tokio_postgres::Error, host: &NamedHost, address: &Address) -> Tr
             .and_then(|io| io.get_ref())
             .and_then(|e| e.downcast_ref::<rustls::Error>());
         if let Some(rustls::Error::AlertReceived(_)) = tls {
-            return Trouble::Credentials(format!("{name} rejected the client certificate"));
+            return ConnectError::Credentials(format!("{name} rejected the client certificate"));
         }
-        if let Some(TlsTrouble { words, lasts }) = TlsTrouble::find(error, address.remedy) {
-            let words = format!("{name} {words}");
-            return if lasts {
-                Trouble::Credentials(words)
+        if let Some(TlsHandshakeError { message, permanent }) = TlsHandshakeError::from_error(error, connector.unknown_ca_remedy) {
+            let message = format!("{name} {message}");
+            return if permanent {
+                ConnectError::Credentials(message)
             } else {
-                Trouble::Unreachable(words)
+                ConnectError::Unreachable(message)
             };
         }
         return match io {
             _ if cause.is_some_and(|c| c.to_string() == "server does not support TLS") => {
-                Trouble::Credentials(format!(
+                ConnectError::Credentials(format!(
                     "{name} does not support TLS; enable TLS on the server, or add ?sslmode=disable to the URL"
                 ))
             }
             Some(io) if io.kind() == std::io::ErrorKind::PermissionDenied => {
-                Trouble::Unreachable(format!(
+                ConnectError::Unreachable(format!(
                     "{name} is read-only: it is a standby, or default_transaction_read_only is on"
                 ))
             }
-            Some(io) => Trouble::Unreachable(format!("{name}: {}", io.kind())),
-            _ if error.to_string() == "authentication error" => Trouble::Credentials(format!(
+            Some(io) => ConnectError::Unreachable(format!("{name}: {}", io.kind())),
+            _ if error.to_string() == "authentication error" => ConnectError::Credentials(format!(
                 "{name} requires a password for role {role}, but none was provided"
             )),
-            _ => Trouble::Unreachable(format!("{name}: {error}")),
+            _ => ConnectError::Unreachable(format!("{name}: {error}")),
         };
     };
     let database = config.get_dbname().unwrap_or_default();
     match code.code() {
-        "28000" | "28P01" => Trouble::Credentials(format!(
+        "28000" | "28P01" => ConnectError::Credentials(format!(
             "{name} rejected the login of role {role} (error {}); check the credentials against the server's roles and pg_hba.conf",
             code.code()
         )),
-        "42501" => Trouble::Credentials(format!(
+        "42501" => ConnectError::Credentials(format!(
             "{name}: role {role} is not permitted to connect to database {database}; run GRANT CONNECT for it"
         )),
-        "3D000" => Trouble::NoDatabase(format!("database {database} does not exist on {name}")),
-        code => Trouble::Unreachable(format!(
+        "3D000" => ConnectError::NoDatabase(format!("database {database} does not exist on {name}")),
+        code => ConnectError::Unreachable(format!(
             "{name} is not accepting connections (error {code})"
         )),
     }
@@ -477,20 +477,20 @@ fn why(error: &tokio_postgres::Error, host: &NamedHost, address: &Address) -> Tr
 
 /// Reduces a libpq URL to the parameters that `Config` supports. Certificates are always fully
 /// verified. If `has_ca` is set, the server's CA is already known and `sslrootcert` is ignored.
-fn normalised(url: &str, authority: bool) -> Result<String, String> {
+fn normalize_url(url: &str, has_ca: bool) -> Result<String, String> {
     let Some((base, query)) = url.split_once('?') else {
         return Ok(url.to_owned());
     };
-    let mut kept = Vec::new();
+    let mut params = Vec::new();
     for pair in query.split('&').filter(|p| !p.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         match (name, value) {
-            ("sslmode", "disable") => kept.push(pair),
+            ("sslmode", "disable") => params.push(pair),
             ("sslmode", "allow" | "prefer" | "require" | "verify-ca" | "verify-full") => {}
             ("sslmode", _) => return Err("has an unsupported sslmode".into()),
             ("sslrootcert", "system") => {}
             // The URLs in a store's connection Secrets have this parameter.
-            ("sslrootcert", _) if authority => {}
+            ("sslrootcert", _) if has_ca => {}
             ("sslrootcert" | "sslcert" | "sslkey", _) => {
                 return Err(format!(
                     "sets {name}, but certificate and key files are not supported; provide the CA certificate as ca.crt in the Secret \
@@ -499,13 +499,13 @@ fn normalised(url: &str, authority: bool) -> Result<String, String> {
             }
             // Overridden: the connector always looks for the primary, with its own timeout.
             ("target_session_attrs" | "connect_timeout" | "gssencmode", _) => {}
-            _ => kept.push(pair),
+            _ => params.push(pair),
         }
     }
-    Ok(if kept.is_empty() {
+    Ok(if params.is_empty() {
         base.to_owned()
     } else {
-        format!("{base}?{}", kept.join("&"))
+        format!("{base}?{}", params.join("&"))
     })
 }
 
@@ -541,7 +541,7 @@ fn named_hosts(config: &Config) -> Result<Vec<NamedHost>, &'static str> {
 /// Builds a TLS client configuration that verifies the host name and checks certificates against
 /// `ca` (PEM), or against the system roots if `ca` is `None`. `identity` is the client's
 /// certificate and key.
-pub fn client_config(
+pub fn tls_client_config(
     ca: Option<&[u8]>,
     identity: Option<(&[u8], &[u8])>,
 ) -> Result<ClientConfig, String> {
@@ -556,8 +556,8 @@ pub fn client_config(
             }
         }
         None => {
-            let found = rustls_native_certs::load_native_certs();
-            roots.add_parsable_certificates(found.certs);
+            let native = rustls_native_certs::load_native_certs();
+            roots.add_parsable_certificates(native.certs);
         }
     }
     if roots.is_empty() {
@@ -582,7 +582,7 @@ pub fn client_config(
     })
 }
 
-fn connector(mut config: ClientConfig) -> MakeRustlsConnect {
+fn tls_connector(mut config: ClientConfig) -> MakeRustlsConnect {
     // PostgreSQL 17 and later require ALPN for direct TLS negotiation. Older versions ignore it.
     config.alpn_protocols = vec![b"postgresql".to_vec()];
     MakeRustlsConnect::new(config)
@@ -592,33 +592,33 @@ fn connector(mut config: ClientConfig) -> MakeRustlsConnect {
 mod tests {
     use super::*;
 
-    fn trouble(url: &str) -> String {
-        match Address::of_url(url, None, "t") {
+    fn url_error(url: &str) -> String {
+        match PgConnector::from_url(url, None, "t") {
             Ok(_) => panic!("{url} was accepted"),
-            Err(trouble) => trouble.to_string(),
+            Err(error) => error.to_string(),
         }
     }
 
     #[test]
-    fn a_file_of_the_authority_is_not_needed_where_that_is_known() {
+    fn ignores_sslrootcert_when_ca_is_provided() {
         let url = "postgresql://u:p@h/d?sslmode=verify-full&sslrootcert=/etc/domicile/s/ca.crt";
-        assert!(trouble(url).contains("provide the CA certificate as ca.crt"));
-        assert_eq!(normalised(url, true).as_deref(), Ok("postgresql://u:p@h/d"));
+        assert!(url_error(url).contains("provide the CA certificate as ca.crt"));
+        assert_eq!(normalize_url(url, true).as_deref(), Ok("postgresql://u:p@h/d"));
         let key = "postgresql://u:p@h/d?sslkey=/x";
-        assert!(normalised(key, true).is_err());
+        assert!(normalize_url(key, true).is_err());
     }
 
     #[test]
-    fn only_a_url_that_says_so_goes_without_tls() {
+    fn only_sslmode_disable_turns_off_tls() {
         let key = rcgen::KeyPair::generate().unwrap();
         let mut params = rcgen::CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Constrained(0));
         let ca = params.self_signed(&key).unwrap().pem();
-        let plain = |url: &str| {
-            let address = Address::of_url(url, Some(ca.as_bytes()), "t").unwrap();
-            address.tls.is_none()
+        let is_plaintext = |url: &str| {
+            let connector = PgConnector::from_url(url, Some(ca.as_bytes()), "t").unwrap();
+            connector.tls.is_none()
         };
-        assert!(plain("postgresql://u:p@h/d?sslmode=disable"));
+        assert!(is_plaintext("postgresql://u:p@h/d?sslmode=disable"));
         for mode in [
             "",
             "?sslmode=allow",
@@ -627,12 +627,12 @@ mod tests {
             "?sslmode=verify-full",
             "?application_name=x&sslmode=verify-ca",
         ] {
-            assert!(!plain(&format!("postgresql://u:p@h/d{mode}")), "{mode}");
+            assert!(!is_plaintext(&format!("postgresql://u:p@h/d{mode}")), "{mode}");
         }
     }
 
     #[test]
-    fn a_url_is_refused_without_being_quoted() {
+    fn url_errors_do_not_leak_password() {
         for url in [
             "mysql://u:geheim@h/d",
             "postgresql://u:geheim@h/d?sslmode=no",
@@ -642,18 +642,18 @@ mod tests {
             "postgresql://h/d?sslmode=disable",
             "postgresql:///d?user=u&sslmode=disable",
         ] {
-            let words = trouble(url);
-            assert!(words.starts_with("the database URL "), "{words}");
-            assert!(!words.contains("geheim"), "{words}");
+            let message = url_error(url);
+            assert!(message.starts_with("the database URL "), "{message}");
+            assert!(!message.contains("geheim"), "{message}");
         }
     }
 
     #[test]
-    fn several_hosts_with_their_ports() {
+    fn parses_multiple_hosts_with_ports() {
         let url =
             "postgresql://u:p@a:1,b:2/d?sslmode=disable&target_session_attrs=any&connect_timeout=9";
-        let address = Address::of_url(url, None, "t").unwrap();
-        let hosts: Vec<_> = address
+        let connector = PgConnector::from_url(url, None, "t").unwrap();
+        let hosts: Vec<_> = connector
             .hosts
             .iter()
             .map(|p| (p.name.as_str(), p.port))

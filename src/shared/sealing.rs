@@ -39,7 +39,7 @@ impl KeyPair {
 }
 
 /// Derives the public key from a private key.
-pub fn public_half(private: &str) -> Result<String, String> {
+pub fn derive_public_key(private: &str) -> Result<String, String> {
     let identity = Identity::from_str(private.trim());
     let identity =
         identity.map_err(|_| "a backup key is not a valid age private key".to_owned())?;
@@ -48,97 +48,97 @@ pub fn public_half(private: &str) -> Result<String, String> {
 
 /// Returns a writer that encrypts to `recipient`. The caller must call `finish`, or the output
 /// cannot be decrypted.
-pub fn sealing<W: Write>(recipient: &str, to: W) -> Result<age::stream::StreamWriter<W>, String> {
+pub fn encrypting_writer<W: Write>(recipient: &str, output: W) -> Result<age::stream::StreamWriter<W>, String> {
     let recipient = Recipient::from_str(recipient.trim());
-    let recipient = recipient.map_err(|why| format!("invalid age public key: {why}"))?;
-    let all = std::iter::once(&recipient as &dyn age::Recipient);
-    let encryptor = age::Encryptor::with_recipients(all);
+    let recipient = recipient.map_err(|e| format!("invalid age public key: {e}"))?;
+    let recipients = std::iter::once(&recipient as &dyn age::Recipient);
+    let encryptor = age::Encryptor::with_recipients(recipients);
     let encryptor = encryptor.map_err(|e| format!("failed to encrypt: {e}"))?;
     encryptor
-        .wrap_output(to)
+        .wrap_output(output)
         .map_err(|e| format!("failed to encrypt: {e}"))
 }
 
 /// Encrypts an in-memory buffer to `recipient`.
-pub fn seal(recipient: &str, plain: &[u8]) -> Result<Vec<u8>, String> {
-    let mut sealed = Vec::with_capacity(plain.len() + 512);
-    let mut writer = sealing(recipient, &mut sealed)?;
-    let written = writer.write_all(plain).and_then(|()| writer.finish());
-    written.map_err(|e| format!("failed to encrypt: {e}"))?;
-    Ok(sealed)
+pub fn encrypt(recipient: &str, plaintext: &[u8]) -> Result<Vec<u8>, String> {
+    let mut ciphertext = Vec::with_capacity(plaintext.len() + 512);
+    let mut writer = encrypting_writer(recipient, &mut ciphertext)?;
+    let result = writer.write_all(plaintext).and_then(|()| writer.finish());
+    result.map_err(|e| format!("failed to encrypt: {e}"))?;
+    Ok(ciphertext)
 }
 
 /// A set of private keys to try for decryption.
-pub struct Keys {
-    all: Vec<Identity>,
+pub struct Keyring {
+    identities: Vec<Identity>,
     /// Index of the key that matched last. It is tried first, because consecutive files usually
     /// have the same recipient.
-    last: AtomicUsize,
+    last_match: AtomicUsize,
 }
 
-impl Keys {
+impl Keyring {
     /// Parses the private keys. Fails if any of them is invalid.
     pub fn new<T: AsRef<str>>(private: impl IntoIterator<Item = T>) -> Result<Self, String> {
-        let all = private.into_iter().map(|key| {
+        let identities = private.into_iter().map(|key| {
             let identity = Identity::from_str(key.as_ref().trim());
             identity.map_err(|_| "failed to parse an age private key".to_owned())
         });
         Ok(Self {
-            all: all.collect::<Result<_, _>>()?,
-            last: AtomicUsize::new(0),
+            identities: identities.collect::<Result<_, _>>()?,
+            last_match: AtomicUsize::new(0),
         })
     }
 
-    pub fn public(&self) -> impl Iterator<Item = String> {
-        self.all.iter().map(|key| key.to_public().to_string())
+    pub fn public_keys(&self) -> impl Iterator<Item = String> {
+        self.identities.iter().map(|key| key.to_public().to_string())
     }
 
     /// Returns a reader that decrypts `ciphertext`. Fails if it is not an age file or no key
     /// matches. Tampering surfaces as a read error.
-    pub fn open<R: Read>(&self, sealed: R) -> Result<age::stream::StreamReader<R>, String> {
-        let decryptor = age::Decryptor::new(sealed)
+    pub fn decrypt<R: Read>(&self, ciphertext: R) -> Result<age::stream::StreamReader<R>, String> {
+        let decryptor = age::Decryptor::new(ciphertext)
             .map_err(|e| format!("is not a valid age-encrypted file: {e}"))?;
-        let last = self.last.load(Ordering::Relaxed).min(self.all.len());
-        let (before, from) = self.all.split_at(last);
-        let found = AtomicUsize::new(usize::MAX);
-        let numbers = (last..self.all.len()).chain(0..last);
-        let tried: Vec<Tried<'_>> = from
+        let last = self.last_match.load(Ordering::Relaxed).min(self.identities.len());
+        let (earlier, remaining) = self.identities.split_at(last);
+        let matched_index = AtomicUsize::new(usize::MAX);
+        let indexes = (last..self.identities.len()).chain(0..last);
+        let candidates: Vec<TrackingIdentity<'_>> = remaining
             .iter()
-            .chain(before)
-            .zip(numbers)
-            .map(|(key, number)| Tried {
+            .chain(earlier)
+            .zip(indexes)
+            .map(|(key, index)| TrackingIdentity {
                 key,
-                number,
-                found: &found,
+                index,
+                matched_index: &matched_index,
             })
             .collect();
-        let all = tried.iter().map(|key| key as &dyn age::Identity);
-        let opened = decryptor
-            .decrypt(all)
+        let identities = candidates.iter().map(|key| key as &dyn age::Identity);
+        let reader = decryptor
+            .decrypt(identities)
             .map_err(|_| "is encrypted with a key that was not provided".to_owned())?;
-        let found = found.load(Ordering::Relaxed);
-        if found != usize::MAX {
-            self.last.store(found, Ordering::Relaxed);
+        let matched_index = matched_index.load(Ordering::Relaxed);
+        if matched_index != usize::MAX {
+            self.last_match.store(matched_index, Ordering::Relaxed);
         }
-        Ok(opened)
+        Ok(reader)
     }
 }
 
 /// Wraps a key to record its index if it matches.
-struct Tried<'a> {
+struct TrackingIdentity<'a> {
     key: &'a Identity,
-    number: usize,
-    found: &'a AtomicUsize,
+    index: usize,
+    matched_index: &'a AtomicUsize,
 }
 
-impl age::Identity for Tried<'_> {
+impl age::Identity for TrackingIdentity<'_> {
     fn unwrap_stanza(
         &self,
         stanza: &age_core::format::Stanza,
     ) -> Option<Result<age_core::format::FileKey, age::DecryptError>> {
         let unwrapped = age::Identity::unwrap_stanza(self.key, stanza);
         if matches!(unwrapped, Some(Ok(_))) {
-            self.found.store(self.number, Ordering::Relaxed);
+            self.matched_index.store(self.index, Ordering::Relaxed);
         }
         unwrapped
     }
@@ -149,23 +149,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_of_the_keys_opens_and_the_last_is_tried_first() {
+    fn decrypts_with_any_key_and_remembers_last_match() {
         let pairs: Vec<KeyPair> = (0..3).map(|_| KeyPair::new()).collect();
-        let keys = Keys::new(pairs.iter().map(KeyPair::private)).unwrap();
-        for (number, pair) in pairs.iter().enumerate() {
-            assert_eq!(public_half(pair.private()).unwrap(), pair.public);
-            let sealed = seal(&pair.public, b"text").unwrap();
-            let mut plain = String::new();
-            keys.open(&sealed[..])
+        let keys = Keyring::new(pairs.iter().map(KeyPair::private)).unwrap();
+        for (index, pair) in pairs.iter().enumerate() {
+            assert_eq!(derive_public_key(pair.private()).unwrap(), pair.public);
+            let ciphertext = encrypt(&pair.public, b"text").unwrap();
+            let mut plaintext = String::new();
+            keys.decrypt(&ciphertext[..])
                 .unwrap()
-                .read_to_string(&mut plain)
+                .read_to_string(&mut plaintext)
                 .unwrap();
-            assert_eq!(plain, "text");
-            assert_eq!(keys.last.load(Ordering::Relaxed), number);
+            assert_eq!(plaintext, "text");
+            assert_eq!(keys.last_match.load(Ordering::Relaxed), index);
             let others = pairs.iter().filter(|other| other.public != pair.public);
-            let others = Keys::new(others.map(KeyPair::private)).unwrap();
-            assert!(others.open(&sealed[..]).is_err());
+            let others = Keyring::new(others.map(KeyPair::private)).unwrap();
+            assert!(others.decrypt(&ciphertext[..]).is_err());
         }
-        assert!(seal("age1x", b"").is_err());
+        assert!(encrypt("age1x", b"").is_err());
     }
 }

@@ -13,7 +13,7 @@ use tracing_subscriber::fmt::format::JsonFields;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-use crate::log_line::JsonLine;
+use crate::log_line::JsonLogFormat;
 
 /// Installs the global logger. Later calls have no effect.
 pub fn init() {
@@ -21,28 +21,28 @@ pub fn init() {
         .unwrap_or_else(|_| EnvFilter::new("info,kube=warn,k8s_controller=info"));
     let installed = tracing_subscriber::fmt()
         .fmt_fields(JsonFields::new())
-        .event_format(JsonLine::default())
+        .event_format(JsonLogFormat::default())
         .with_writer(std::io::stderr)
         .with_env_filter(filter)
         .finish()
-        .with(filter_fn(is_harmless))
+        .with(filter_fn(is_safe_to_log))
         .try_init();
     drop(installed);
 }
 
 /// Log targets whose debug and trace output contains whole messages or statement parameters.
-const TALKATIVE: [&str; 2] = ["async_nats", "tokio_postgres::query"];
+const SENSITIVE_TARGETS: [&str; 2] = ["async_nats", "tokio_postgres::query"];
 
 /// Returns whether an event may be logged. This check overrides the configured filter.
 #[must_use]
-pub fn is_harmless(line: &Metadata<'_>) -> bool {
-    let talkative = TALKATIVE.iter().any(|part| line.target().starts_with(part));
-    *line.level() <= Level::INFO || !talkative
+pub fn is_safe_to_log(metadata: &Metadata<'_>) -> bool {
+    let sensitive = SENSITIVE_TARGETS.iter().any(|prefix| metadata.target().starts_with(prefix));
+    *metadata.level() <= Level::INFO || !sensitive
 }
 
 /// Wraps OpenMetrics text, as encoded by `prometheus-client`, in an HTTP response.
 #[must_use]
-pub fn metrics(text: String) -> Response {
-    let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-    ([(header::CONTENT_TYPE, kind)], text).into_response()
+pub fn metrics_response(text: String) -> Response {
+    let content_type = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+    ([(header::CONTENT_TYPE, content_type)], text).into_response()
 }

@@ -35,13 +35,13 @@ impl std::fmt::Debug for Credentials {
 }
 
 /// Size limit of one file. The API server limits a whole Secret to 1 MiB.
-const LIMIT: u64 = 1 << 20;
+const MAX_SECRET_FILE_BYTES: u64 = 1 << 20;
 
 impl Certificate {
     /// Reads a mounted Secret. Returns `None` if the Secret is incomplete or is being updated.
     pub fn read(dir: &Path) -> io::Result<Option<Self>> {
-        let once = || -> io::Result<Option<Self>> {
-            let read = |name| files::read_bounded(&dir.join(name), LIMIT);
+        let read_all = || -> io::Result<Option<Self>> {
+            let read = |name| files::read_bounded(&dir.join(name), MAX_SECRET_FILE_BYTES);
             Ok(
                 match (read("ca.crt")?, read("tls.crt")?, read("tls.key")?) {
                     (Some(ca), Some(cert), Some(key))
@@ -55,8 +55,8 @@ impl Certificate {
         };
         // The kubelet swaps all files atomically, but they are read one by one. Read them twice,
         // because PostgreSQL would reject an old certificate with a new key.
-        let first = once()?;
-        Ok(if once()? == first { first } else { None })
+        let first = read_all()?;
+        Ok(if read_all()? == first { first } else { None })
     }
 
     /// Returns the CA bundle (PEM).
@@ -74,7 +74,7 @@ impl Certificate {
     /// Returns the expiry as a Unix timestamp in seconds, or `None` if the certificate cannot be
     /// parsed.
     #[must_use]
-    pub fn ends(&self) -> Option<i64> {
+    pub fn not_after(&self) -> Option<i64> {
         let (_, pem) = x509_parser::pem::parse_x509_pem(&self.cert).ok()?;
         Some(pem.parse_x509().ok()?.validity().not_after.timestamp())
     }
@@ -86,24 +86,24 @@ impl Certificate {
     }
 
     /// Installs the files for the PostgreSQL server.
-    pub fn install_server(&self, run: &Path) -> io::Result<()> {
-        self.install(&run.join("tls"))
+    pub fn install_server(&self, run_dir: &Path) -> io::Result<()> {
+        self.install(&run_dir.join("tls"))
     }
 
     /// Installs the files for the replication client, which lets this instance stream WAL.
-    pub fn install_client(&self, run: &Path) -> io::Result<()> {
-        self.install(&client_dir(run))
+    pub fn install_client(&self, run_dir: &Path) -> io::Result<()> {
+        self.install(&client_dir(run_dir))
     }
 
     fn install(&self, dir: &Path) -> io::Result<()> {
-        make_private(dir)?;
+        create_private_dir(dir)?;
         for (name, bytes) in [
             ("ca.crt", &self.ca),
             ("tls.crt", &self.cert),
             ("tls.key", &self.key),
         ] {
             let path = dir.join(name);
-            if files::read_bounded(&path, LIMIT)?.as_ref() != Some(bytes) {
+            if files::read_bounded(&path, MAX_SECRET_FILE_BYTES)?.as_ref() != Some(bytes) {
                 files::replace(&path, bytes, 0o600)?;
             }
         }
@@ -112,7 +112,7 @@ impl Certificate {
 }
 
 /// Creates a directory, and any missing parents, with mode 0700.
-pub fn make_private(dir: &Path) -> io::Result<()> {
+pub fn create_private_dir(dir: &Path) -> io::Result<()> {
     use std::os::unix::fs::DirBuilderExt as _;
     std::fs::DirBuilder::new()
         .recursive(true)
@@ -122,13 +122,13 @@ pub fn make_private(dir: &Path) -> io::Result<()> {
 
 /// Returns the directory of the replication client's files.
 #[must_use]
-pub fn client_dir(run: &Path) -> PathBuf {
-    run.join("upstream")
+pub fn client_dir(run_dir: &Path) -> PathBuf {
+    run_dir.join("upstream")
 }
 
 /// Removes the replication client's key, so that new connections cannot authenticate.
-pub fn remove_client_key(run: &Path) -> io::Result<()> {
-    match std::fs::remove_file(client_dir(run).join("tls.key")) {
+pub fn remove_client_key(run_dir: &Path) -> io::Result<()> {
+    match std::fs::remove_file(client_dir(run_dir).join("tls.key")) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
         _ => Ok(()),
     }
@@ -153,18 +153,18 @@ impl Credentials {
 
 /// The passwords of declared roles, keyed by role name. The `Debug` output omits them.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Passwords(pub BTreeMap<String, String>);
+pub struct RolePasswords(pub BTreeMap<String, String>);
 
-impl Passwords {
+impl RolePasswords {
     /// Reads a mounted Secret whose keys are role names. Returns an empty set if the directory does
     /// not exist.
-    pub fn read(folder: &Path) -> io::Result<Self> {
-        let entries = match std::fs::read_dir(folder) {
+    pub fn read(dir: &Path) -> io::Result<Self> {
+        let entries = match std::fs::read_dir(dir) {
             Ok(entries) => entries,
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
             Err(e) => return Err(e),
         };
-        let mut all = BTreeMap::new();
+        let mut passwords = BTreeMap::new();
         for entry in entries {
             let entry = entry?;
             // Skip the dot files that the kubelet uses to swap all files atomically.
@@ -172,15 +172,15 @@ impl Passwords {
             let Some(name) = name.filter(|name| !name.starts_with('.')) else {
                 continue;
             };
-            let bytes = files::read_bounded(&entry.path(), LIMIT)?;
+            let bytes = files::read_bounded(&entry.path(), MAX_SECRET_FILE_BYTES)?;
             let password = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
-            all.extend(password.filter(|p| !p.is_empty()).map(|p| (name, p)));
+            passwords.extend(password.filter(|p| !p.is_empty()).map(|p| (name, p)));
         }
-        Ok(Self(all))
+        Ok(Self(passwords))
     }
 }
 
-impl std::fmt::Debug for Passwords {
+impl std::fmt::Debug for RolePasswords {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Passwords(..)")
     }
@@ -192,33 +192,33 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     #[test]
-    fn copies_are_private_and_the_client_key_goes_alone() {
+    fn installs_private_copies_and_removes_only_client_key() {
         let dir = tempfile::tempdir().unwrap();
-        let (secret, run) = (dir.path().join("secret"), dir.path().join("run"));
+        let (secret, run_dir) = (dir.path().join("secret"), dir.path().join("run"));
         std::fs::create_dir(&secret).unwrap();
         assert!(Certificate::read(&secret).unwrap().is_none());
         for name in ["ca.crt", "tls.crt", "tls.key"] {
             std::fs::write(secret.join(name), name).unwrap();
         }
         let cert = Certificate::read(&secret).unwrap().unwrap();
-        cert.install_server(&run).unwrap();
-        cert.install_client(&run).unwrap();
-        let mode = |p: &str| std::fs::metadata(run.join(p)).unwrap().permissions().mode() & 0o777;
+        cert.install_server(&run_dir).unwrap();
+        cert.install_client(&run_dir).unwrap();
+        let mode = |p: &str| std::fs::metadata(run_dir.join(p)).unwrap().permissions().mode() & 0o777;
         assert_eq!((mode("tls"), mode("tls/tls.key")), (0o700, 0o600));
-        remove_client_key(&run).unwrap();
-        remove_client_key(&run).unwrap();
-        assert!(!run.join("upstream/tls.key").exists());
-        assert!(run.join("tls/tls.key").exists());
+        remove_client_key(&run_dir).unwrap();
+        remove_client_key(&run_dir).unwrap();
+        assert!(!run_dir.join("upstream/tls.key").exists());
+        assert!(run_dir.join("tls/tls.key").exists());
     }
 
     #[test]
-    fn credentials_are_read_whole_or_not_and_never_shown() {
+    fn credentials_require_both_files_and_are_redacted() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("username"), "app").unwrap();
         assert!(Credentials::read(dir.path()).unwrap().is_none());
         std::fs::write(dir.path().join("password"), "se cret\n").unwrap();
-        let c = Credentials::read(dir.path()).unwrap().unwrap();
-        assert_eq!(c.password, "se cret");
-        assert!(!format!("{c:?}").contains("cret"));
+        let credentials = Credentials::read(dir.path()).unwrap().unwrap();
+        assert_eq!(credentials.password, "se cret");
+        assert!(!format!("{credentials:?}").contains("cret"));
     }
 }

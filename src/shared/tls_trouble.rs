@@ -10,33 +10,33 @@ use rustls::CertificateError;
 
 /// Why a TLS handshake with a server failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TlsTrouble {
+pub struct TlsHandshakeError {
     /// The problem and its remedy, phrased to follow the server's name.
-    pub words: String,
+    pub message: String,
     /// Whether a retry would fail in the same way.
-    pub lasts: bool,
+    pub permanent: bool,
 }
 
-impl TlsTrouble {
+impl TlsHandshakeError {
     /// Searches an error's source chain for a TLS failure. `remedy` tells the user where to
     /// configure an unknown CA.
     #[must_use]
-    pub fn find(error: &(dyn Error + 'static), remedy: &str) -> Option<Self> {
+    pub fn from_error(error: &(dyn Error + 'static), remedy: &str) -> Option<Self> {
         let mut cause = Some(error);
         while let Some(error) = cause {
             if let Some(error) = error.downcast_ref::<rustls::Error>() {
-                return Some(Self::of(error, remedy));
+                return Some(Self::from_rustls(error, remedy));
             }
             let io = error.downcast_ref::<io::Error>();
-            if io.is_some_and(|e| e.to_string() == EOF) {
-                return Some(Self::ended());
+            if io.is_some_and(|e| e.to_string() == HANDSHAKE_EOF) {
+                return Some(Self::connection_closed());
             }
             // Neither `io::Error` nor `Arc` returns the error that it wraps from `source()`.
-            let within = io.and_then(io::Error::get_ref);
+            let inner = io.and_then(io::Error::get_ref);
             let shared = error.downcast_ref::<Arc<dyn Error + Send + Sync>>();
-            let within = within.or(shared.map(|shared| &**shared));
-            cause = match within {
-                Some(within) => Some(within),
+            let inner = inner.or(shared.map(|shared| &**shared));
+            cause = match inner {
+                Some(inner) => Some(inner),
                 None => error.source(),
             };
         }
@@ -45,48 +45,48 @@ impl TlsTrouble {
 
     /// Like [`Self::from_error`], for clients that expose only an error message.
     #[must_use]
-    pub fn read(text: &str, remedy: &str) -> Option<Self> {
+    pub fn from_message(text: &str, remedy: &str) -> Option<Self> {
         use CertificateError as Why;
-        if text.contains(EOF) {
-            return Some(Self::ended());
+        if text.contains(HANDSHAKE_EOF) {
+            return Some(Self::connection_closed());
         }
         if text.contains("received corrupt message") {
-            return Some(Self::speaks_none());
+            return Some(Self::not_tls());
         }
         let (_, text) = text.split_once("invalid peer certificate: ")?;
-        let whys = [
+        let known_errors = [
             ("UnknownIssuer", Why::UnknownIssuer),
             ("BadSignature", Why::BadSignature),
             ("certificate not valid for name", Why::NotValidForName),
             ("certificate expired", Why::Expired),
             ("certificate not valid yet", Why::NotValidYet),
         ];
-        let why = whys.into_iter().find(|(start, _)| text.starts_with(start));
-        Some(match why {
-            Some((_, why)) => Self::of_certificate(&why, remedy),
-            None if text.contains(CA_ITSELF) => Self::lasting(AUTHORITY_ITSELF),
-            None => Self::lasting(UNUSABLE),
+        let cert_error = known_errors.into_iter().find(|(start, _)| text.starts_with(start));
+        Some(match cert_error {
+            Some((_, cert_error)) => Self::from_certificate_error(&cert_error, remedy),
+            None if text.contains(CA_USED_AS_END_ENTITY) => Self::new_permanent(CA_AS_SERVER_CERT_MESSAGE),
+            None => Self::new_permanent(INVALID_CERT_MESSAGE),
         })
     }
 
-    fn of(error: &rustls::Error, remedy: &str) -> Self {
+    fn from_rustls(error: &rustls::Error, remedy: &str) -> Self {
         match error {
-            rustls::Error::InvalidCertificate(why) => Self::of_certificate(why, remedy),
-            rustls::Error::InvalidMessage(_) => Self::speaks_none(),
-            rustls::Error::AlertReceived(_) => Self::lasting(
+            rustls::Error::InvalidCertificate(cert_error) => Self::from_certificate_error(cert_error, remedy),
+            rustls::Error::InvalidMessage(_) => Self::not_tls(),
+            rustls::Error::AlertReceived(_) => Self::new_permanent(
                 "aborted the TLS handshake; check whether it requires a client certificate or a different TLS version",
             ),
-            _ => Self::lasting("did not negotiate TLS 1.2 or 1.3"),
+            _ => Self::new_permanent("did not negotiate TLS 1.2 or 1.3"),
         }
     }
 
-    fn of_certificate(why: &CertificateError, remedy: &str) -> Self {
+    fn from_certificate_error(cert_error: &CertificateError, remedy: &str) -> Self {
         use CertificateError as Why;
-        let words = match why {
+        let message = match cert_error {
             // `BadSignature` means that the trusted CA has the issuer's name but a different key.
             Why::UnknownIssuer | Why::BadSignature => {
-                let words = format!("presented a certificate signed by an unknown CA; {remedy}");
-                return Self { words, lasts: true };
+                let message = format!("presented a certificate signed by an unknown CA; {remedy}");
+                return Self { message, permanent: true };
             }
             Why::NotValidForName | Why::NotValidForNameContext { .. } => {
                 "presented a certificate that is not valid for its host name; connect with a name that the certificate lists"
@@ -97,66 +97,66 @@ impl TlsTrouble {
             Why::NotValidYet | Why::NotValidYetContext { .. } => {
                 "presented a certificate that is not yet valid; check this node's clock"
             }
-            why if format!("{why:?}").contains(CA_ITSELF) => AUTHORITY_ITSELF,
-            _ => UNUSABLE,
+            cert_error if format!("{cert_error:?}").contains(CA_USED_AS_END_ENTITY) => CA_AS_SERVER_CERT_MESSAGE,
+            _ => INVALID_CERT_MESSAGE,
         };
-        Self::lasting(words)
+        Self::new_permanent(message)
     }
 
-    fn speaks_none() -> Self {
-        Self::lasting(
+    fn not_tls() -> Self {
+        Self::new_permanent(
             "does not use TLS on this port; enable TLS on the server, or connect without TLS",
         )
     }
 
     /// Not permanent, because a server that is shutting down also closes the connection.
-    fn ended() -> Self {
+    fn connection_closed() -> Self {
         Self {
-            words: "closed the connection during the TLS handshake; check that it uses TLS on this port".into(),
-            lasts: false,
+            message: "closed the connection during the TLS handshake; check that it uses TLS on this port".into(),
+            permanent: false,
         }
     }
 
-    fn lasting(words: &str) -> Self {
+    fn new_permanent(message: &str) -> Self {
         Self {
-            words: words.to_owned(),
-            lasts: true,
+            message: message.to_owned(),
+            permanent: true,
         }
     }
 }
 
 /// The error text of tokio-rustls when the connection closes during the handshake.
-const EOF: &str = "tls handshake eof";
-const CA_ITSELF: &str = "CaUsedAsEndEntity";
-const AUTHORITY_ITSELF: &str = "presented a CA certificate as its server certificate (`openssl req -x509` creates CA certificates by \
+const HANDSHAKE_EOF: &str = "tls handshake eof";
+const CA_USED_AS_END_ENTITY: &str = "CaUsedAsEndEntity";
+const CA_AS_SERVER_CERT_MESSAGE: &str = "presented a CA certificate as its server certificate (`openssl req -x509` creates CA certificates by \
     default); use a separate server certificate that is signed by the CA and has basicConstraints=CA:FALSE";
-const UNUSABLE: &str = "presented an invalid certificate";
+const INVALID_CERT_MESSAGE: &str = "presented an invalid certificate";
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn clients_wrap_the_error_in_their_own_ways() {
+    fn finds_tls_error_through_wrappers() {
         let unknown = || rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer);
         let io = || io::Error::new(io::ErrorKind::InvalidData, unknown());
         let shared: Arc<dyn Error + Send + Sync> = Arc::new(io());
-        let twice = io::Error::other(io());
-        let all: [&(dyn Error + 'static); 4] = [&unknown(), &io(), &shared, &twice];
-        for error in all {
-            let found = TlsTrouble::find(error, "do this").unwrap();
+        let nested = io::Error::other(io());
+        let errors: [&(dyn Error + 'static); 4] = [&unknown(), &io(), &shared, &nested];
+        for error in errors {
+            let found = TlsHandshakeError::from_error(error, "do this").unwrap();
             assert!(
-                found.lasts && found.words.ends_with("; do this"),
+                found.permanent && found.message.ends_with("; do this"),
                 "{found:?}"
             );
         }
-        assert_eq!(TlsTrouble::find(&io::Error::other("x"), ""), None);
+        assert_eq!(TlsHandshakeError::from_error(&io::Error::other("x"), ""), None);
     }
 
     #[test]
-    fn a_text_says_the_same_as_the_error_that_it_is_of() {
+    fn message_parsing_matches_typed_error() {
         use CertificateError as Why;
-        for why in [
+        for cert_error in [
             Why::UnknownIssuer,
             Why::BadSignature,
             Why::ExpiredContext {
@@ -165,10 +165,10 @@ mod tests {
             },
             Why::Revoked,
         ] {
-            let error = rustls::Error::InvalidCertificate(why);
-            let read = TlsTrouble::read(&format!("I/O error: {error}"), "x").unwrap();
-            assert_eq!(read, TlsTrouble::of(&error, "x"));
+            let error = rustls::Error::InvalidCertificate(cert_error);
+            let parsed = TlsHandshakeError::from_message(&format!("I/O error: {error}"), "x").unwrap();
+            assert_eq!(parsed, TlsHandshakeError::from_rustls(&error, "x"));
         }
-        assert_eq!(TlsTrouble::read("connection refused", "x"), None);
+        assert_eq!(TlsHandshakeError::from_message("connection refused", "x"), None);
     }
 }

@@ -6,7 +6,7 @@ use axum::routing::post;
 use domicile::api::drill_progress::{ClientPhase, Progress};
 use domicile::drill::identity::RunCertificate;
 use domicile::drill::orders::Orders;
-use domicile::shared::http::serve_one_peer;
+use domicile::shared::http::serve_pinned_peer;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -105,7 +105,7 @@ async fn the_operator_orders_nobody_who_shows_another_certificate() {
         let answer = post(async || axum::Json(Progress::default()));
         let app = Router::new().route("/go-on", answer);
         let (tls, peer) = (shown.server().unwrap(), own.leaf().unwrap());
-        tokio::spawn(serve_one_peer(listener, app, tls, peer));
+        tokio::spawn(serve_pinned_peer(listener, app, tls, peer));
         let orders = Orders::new(address.into(), RUN, own.ca, own.cert, own.key).unwrap();
         match (orders.go_on().await, said) {
             (Ok(progress), None) => assert_eq!(progress, Progress::default()),

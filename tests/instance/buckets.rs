@@ -19,7 +19,7 @@ use domicile::operator::common::settings::Settings;
 use domicile::operator::geography::ReferenceCaches;
 use domicile::operator::workflow::backlog::BacklogCache;
 use domicile::operator::workflow::workflows::WorkflowControllerState;
-use domicile::shared::sealing::{KeyPair, Keys};
+use domicile::shared::sealing::{KeyPair, Keyring};
 use jiff::Timestamp;
 use kube::Client;
 use kube::client::Body;
@@ -281,13 +281,13 @@ impl World {
         use std::io::Read as _;
         let (store, safe) = (
             self.minio.bucket("p/n/s/"),
-            Keys::new([self.safe.private()]).unwrap(),
+            Keyring::new([self.safe.private()]).unwrap(),
         );
         let mut all = BTreeMap::new();
         for object in store.list(under, "").await.unwrap() {
             let sealed = store.get(&object.name, 1 << 20).await.unwrap().unwrap();
             let mut plain = Vec::new();
-            safe.open(&sealed[..])
+            safe.decrypt(&sealed[..])
                 .unwrap()
                 .read_to_end(&mut plain)
                 .unwrap();

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::{LazyLock, Mutex};
 
-use domicile::shared::telemetry::is_harmless;
+use domicile::shared::telemetry::is_safe_to_log;
 use tokio::runtime::{Handle, Id};
 use tracing::level_filters::LevelFilter;
 use tracing::{Level, Metadata};
@@ -26,7 +26,7 @@ pub fn start(level: LevelFilter) {
         .with_ansi(false)
         .with_max_level(level)
         .finish()
-        .with(filter_fn(|line| is_harmless(line) && !is_handshake(line)))
+        .with(filter_fn(|line| is_safe_to_log(line) && !is_handshake(line)))
         .init();
 }
 

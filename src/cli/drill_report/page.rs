@@ -10,7 +10,7 @@ use std::fmt::Write as _;
 
 use domicile_operator::drills::status;
 use domicile_rules::drill::reports::{CheckedReport, ReportFile};
-use domicile_shared::html::escaped;
+use domicile_shared::html::escape_html;
 
 use super::course::Course;
 use super::legacy_text::LAYOUT_1;
@@ -62,9 +62,9 @@ pub(super) fn page(
         out,
         "{}{}{}<title>{}</title>\n<style>\n{STYLE}</style>\n",
         GENERATOR.0,
-        escaped(maker),
+        escape_html(maker),
         GENERATOR.1,
-        escaped(&title)
+        escape_html(&title)
     );
     head(&mut out, &story, verdict);
     expectations(&mut out, &story);
@@ -96,23 +96,23 @@ fn head(out: &mut String, story: &Story<'_>, verdict: &str) {
     let _ = write!(
         out,
         "<header>\n<p class=\"verdict {verdict}\">{verdict}</p>\n<h1>{}</h1>\n",
-        escaped(&story.headline())
+        escape_html(&story.headline())
     );
     for reason in story.more_reasons() {
-        let _ = writeln!(out, "<p>{}</p>", escaped(reason));
+        let _ = writeln!(out, "<p>{}</p>", escape_html(reason));
     }
     if let Some(purpose) = &story.report.record.purpose {
         // `<bdi>` keeps right-to-left text from reordering its surroundings.
         let _ = writeln!(
             out,
             "<p class=\"purpose\"><bdi>{}</bdi></p>",
-            escaped(purpose)
+            escape_html(purpose)
         );
     }
     let _ = writeln!(
         out,
         "<p class=\"soft\">{}</p>\n</header>",
-        escaped(&story.occasion())
+        escape_html(&story.occasion())
     );
 }
 
@@ -124,7 +124,7 @@ fn expectations(out: &mut String, story: &Story<'_>) {
     let wording = story.wording;
     let last = story.last_time();
     let last = last.map(|day| fill(wording.previous_column, &[("day", day)]));
-    let last = escaped(last.as_deref().unwrap_or_default());
+    let last = escape_html(last.as_deref().unwrap_or_default());
     let _ = writeln!(
         out,
         "<h2>{}</h2>\n<table class=\"rows\">\n<thead><tr><th>{}<th>{}<th>{last}</thead>",
@@ -142,7 +142,7 @@ fn expectations(out: &mut String, story: &Story<'_>) {
             Some(false) => "no",
             None => "soft",
         };
-        let (expected, measured, before) = (escaped(expected), escaped(measured), escaped(before));
+        let (expected, measured, before) = (escape_html(expected), escape_html(measured), escape_html(before));
         let _ = writeln!(
             out,
             "<tr><td>{expected}</td><td><span class=\"{class}\">{measured}</span></td><td data-of=\"{last}:\">{before}</td></tr>"
@@ -172,7 +172,7 @@ fn steps(out: &mut String, milestones: &[Milestone], wording: &Wording) {
             out,
             "<li><b>{}</b><span>{}</span><svg viewBox=\"0 0 1000 10\" preserveAspectRatio=\"none\" aria-hidden=\"true\"><rect class=\"rail\" width=\"1000\" height=\"10\"/><rect x=\"{begin:.0}\" width=\"{width:.0}\" height=\"10\"/></svg></li>",
             after(*time),
-            escaped(what)
+            escape_html(what)
         );
         from = to;
     }
@@ -269,7 +269,7 @@ fn places(out: &mut String, story: &Story<'_>) {
         "<section>\n<h2>{}</h2>\n<table class=\"places\">\n<tr><th>{}<th>Region<th>Zone<th>State</tr>",
         story.wording.instances_heading, story.wording.instance_column
     );
-    let or = |text: &Option<String>| escaped(text.as_deref().unwrap_or("–"));
+    let or = |text: &Option<String>| escape_html(text.as_deref().unwrap_or("–"));
     for copy in copies {
         let ready = if copy.ready {
             "<td class=\"yes\">ready"
@@ -279,7 +279,7 @@ fn places(out: &mut String, story: &Story<'_>) {
         let _ = writeln!(
             out,
             "<tr><td>{}</td><td>{}</td><td>{}</td>{ready}</td></tr>",
-            escaped(&copy.instance),
+            escape_html(&copy.instance),
             or(&copy.region),
             or(&copy.zone)
         );
@@ -291,7 +291,7 @@ fn settings(out: &mut String, story: &Story<'_>) {
     let heading = story.wording.details_heading;
     let _ = writeln!(out, "<section>\n<h2>{heading}</h2>\n<dl>");
     for (name, value) in story.settings() {
-        let _ = writeln!(out, "<dt>{name}</dt><dd>{}</dd>", escaped(&value));
+        let _ = writeln!(out, "<dt>{name}</dt><dd>{}</dd>", escape_html(&value));
     }
     out.push_str("</dl>\n</section>\n");
 }
@@ -317,8 +317,8 @@ fn signed(out: &mut String, story: &Story<'_>, file: &ReportFile) -> anyhow::Res
     let _ = write!(
         out,
         "<section>\n<h2>Signed record</h2>\n<p>{note}</p>\n<dl>\n<dt>SHA-256</dt><dd><code>{}</code></dd>\n<dt>Key</dt><dd><code>{}</code></dd>\n</dl>\n<details>\n<summary>Show the record</summary>\n{}{text}{}\n</details>\n</section>\n",
-        escaped(&story.report.digest),
-        escaped(&story.report.key),
+        escape_html(&story.report.digest),
+        escape_html(&story.report.key),
         RECORD.0,
         RECORD.1
     );

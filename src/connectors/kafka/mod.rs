@@ -39,7 +39,7 @@ use domicile_erasure::export::ExportWriter;
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::{KafkaCluster, Target};
-use domicile_shared::postgres::client_config;
+use domicile_shared::postgres::tls_client_config;
 
 /// The connector for the topics of one Kafka cluster.
 pub struct Kafka {
@@ -85,7 +85,7 @@ impl Kafka {
         let read = |file| secret(&self.credentials, file);
         let tls = if self.tls {
             let authority = read(files::CA)?;
-            let config = client_config(Some(authority.as_bytes()), None)
+            let config = tls_client_config(Some(authority.as_bytes()), None)
                 .map_err(|what| TargetError::new(FailureReason::Credentials, what))?;
             Some(Arc::new(config))
         } else {

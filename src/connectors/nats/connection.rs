@@ -14,7 +14,7 @@ use async_nats::{
     Client, ConnectErrorKind, ConnectOptions, Event, Request, RequestErrorKind, ServerError,
 };
 use bytes::Bytes;
-use domicile_shared::postgres::client_config;
+use domicile_shared::postgres::tls_client_config;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -128,7 +128,7 @@ impl Nats {
             Login::Token(token) => options.token(token),
             Login::User(user, password) => options.user_and_password(user, password),
         };
-        options = match client_config(ca.as_deref(), None) {
+        options = match tls_client_config(ca.as_deref(), None) {
             Ok(tls) if address.tls => options.tls_client_config(tls).require_tls(true),
             // Use TLS if the server requires it.
             Ok(tls) => options.tls_client_config(tls).tls_optional(),

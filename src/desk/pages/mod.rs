@@ -56,7 +56,7 @@ use axum::routing::{get, post};
 use axum::{Extension, Router};
 use domicile_ledger::instances::{ReadResult, MAX_FRESH_AGE};
 use domicile_ledger::{Cursor, LedgerError};
-use domicile_shared::html::escaped;
+use domicile_shared::html::escape_html;
 use jiff::{SignedDuration, Timestamp};
 use sha2::{Digest as _, Sha256};
 use tracing::warn;
@@ -82,7 +82,7 @@ pub struct Text;
 impl Escaper for Text {
     fn write_escaped_str<W: fmt::Write>(&self, mut dest: W, string: &str) -> fmt::Result {
         let turned = |c| matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        dest.write_str(&escaped(string).replace(turned, "\u{fffd}"))
+        dest.write_str(&escape_html(string).replace(turned, "\u{fffd}"))
     }
 }
 

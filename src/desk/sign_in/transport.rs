@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use domicile_shared::postgres::client_config;
+use domicile_shared::postgres::tls_client_config;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use openidconnect::{AsyncHttpClient, HttpRequest, HttpResponse};
@@ -25,7 +25,7 @@ impl Transport {
                 "failed to set up TLS with spec.desk.signIn.caFrom: {cause}"
             ))
         };
-        let tls = client_config(ca, None).map_err(|e| invalid(&e))?;
+        let tls = tls_client_config(ca, None).map_err(|e| invalid(&e))?;
         let client = Client::builder()
             .tls_backend_preconfigured(tls)
             // A redirect could send the client secret to another host.

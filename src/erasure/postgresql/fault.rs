@@ -10,7 +10,7 @@ use tokio_postgres::error::DbError;
 use super::finding_kinds as kinds;
 pub use crate::halving::Fault;
 use domicile_ledger::failure::{TargetError, FailureReason};
-use domicile_shared::postgres::Trouble;
+use domicile_shared::postgres::ConnectError;
 
 const MISSING: &str = "a table, column or other database object does not exist";
 const PRIVILEGE: &str = "the worker's role lacks a privilege (often one that a trigger needs), or row-level security hides rows from it";
@@ -214,11 +214,11 @@ fn meaning(db: &DbError) -> (FailureReason, bool, String) {
 
 /// Converts a failure to connect.
 #[must_use]
-pub fn of_trouble(trouble: &Trouble) -> TargetError {
+pub fn of_trouble(trouble: &ConnectError) -> TargetError {
     let reason = match trouble {
-        Trouble::Setup(_) | Trouble::Credentials(_) => FailureReason::Credentials,
-        Trouble::NoDatabase(_) => FailureReason::Missing,
-        Trouble::Unreachable(_) => FailureReason::Unreachable,
+        ConnectError::Setup(_) | ConnectError::Credentials(_) => FailureReason::Credentials,
+        ConnectError::NoDatabase(_) => FailureReason::Missing,
+        ConnectError::Unreachable(_) => FailureReason::Unreachable,
     };
     TargetError::new(reason, trouble.to_string())
 }

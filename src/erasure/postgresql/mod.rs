@@ -60,7 +60,7 @@ use domicile_api::rights_targets::{IdentifierRequirements, TableErasure};
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::{System, Target};
-use domicile_shared::postgres::{Address, Database};
+use domicile_shared::postgres::{PgConnector, StoreDatabase};
 
 /// The connector for one PostgreSQL database.
 pub struct PostgreSql {
@@ -85,7 +85,7 @@ pub struct PostgreSql {
 #[derive(Clone)]
 enum Source {
     Store {
-        database: Database,
+        database: StoreDatabase,
         role: String,
         tls: PathBuf,
         /// For a store other than the ledger's, the directory with a client certificate from that
@@ -127,7 +127,7 @@ impl PostgreSql {
     #[must_use]
     pub fn new(
         target: &Target,
-        store: Option<&Database>,
+        store: Option<&StoreDatabase>,
         rules: &[TableErasure],
         tls: &Path,
         credentials: &Path,
@@ -197,13 +197,13 @@ impl PostgreSql {
                 own,
             } => {
                 let own = Some(own).filter(|own| own.join("tls.crt").exists());
-                Address::of_store(database, role, own.unwrap_or(tls), name)
+                PgConnector::for_store(database, role, own.unwrap_or(tls), name)
             }
             Source::Url(dir) => {
                 let (url, ca) = url_and_authority(dir)?;
-                Address::of_url(&url, ca.as_deref(), name)
+                PgConnector::from_url(&url, ca.as_deref(), name)
             }
-            Source::Socket(at) => Ok(Address::of_socket(
+            Source::Socket(at) => Ok(PgConnector::from_socket(
                 &at.folder,
                 at.port,
                 &at.database,
@@ -212,7 +212,7 @@ impl PostgreSql {
             )),
         };
         let address = address.map_err(|t| fault::of_trouble(&t))?;
-        let connecting = address.primary(self.limits.connect);
+        let connecting = address.connect_primary(self.limits.connect);
         let session = connecting.await.map_err(|t| fault::of_trouble(&t))?;
         // A generic plan of the catalog queries assumes a few tables, and is ten times slower for hundreds of tenants.
         let prepares = !matches!(self.source, Source::Url(_)) && !self.has_patterns();

@@ -28,7 +28,7 @@ use domicile_backup::layout::{BACKUP_METADATA_FILE, base_backup_dir, base_backup
 use domicile_backup::place::BackupSecret;
 use domicile_backup::{pack, retention};
 use domicile_shared::files;
-use domicile_shared::sealing::sealing;
+use domicile_shared::sealing::encrypting_writer;
 
 /// Number of chunks that are uploaded concurrently.
 const UPLOAD_CONCURRENCY: usize = 2;
@@ -218,7 +218,7 @@ fn compress_and_encrypt(
     // Best effort: a larger pipe means fewer context switches.
     let _ = fcntl(&stdout, FcntlArg::F_SETPIPE_SZ(PIPE_BUFFER_BYTES));
     let mut stdout = std::fs::File::from(stdout);
-    let encryptor = sealing(recipient, ChunkWriter::new(chunks_tx)).map_err(anyhow::Error::msg)?;
+    let encryptor = encrypting_writer(recipient, ChunkWriter::new(chunks_tx)).map_err(anyhow::Error::msg)?;
     let mut compressor = zstd::stream::write::Encoder::new(encryptor, pack::COMPRESSION_LEVEL)?;
     let (mut total_bytes, mut prefix) = (0, Vec::with_capacity(LABEL_PREFIX_BYTES));
     let mut buffer = vec![0; 256 << 10];

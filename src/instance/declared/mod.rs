@@ -24,7 +24,7 @@ use crate::postgres::session::{LocalConnection, Session};
 use crate::workflows::PostgresSocket;
 use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::{DeclaredRole, declared_fingerprint};
-use domicile_shared::tls::Passwords;
+use domicile_shared::tls::RolePasswords;
 
 /// Interval between runs while the spec is unchanged.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
@@ -58,14 +58,14 @@ pub struct DeclaredObjects {
     databases: BTreeMap<String, Option<String>>,
     roles: Vec<DeclaredRole>,
     /// The role passwords that have been mounted so far.
-    passwords: Passwords,
+    passwords: RolePasswords,
     /// The extensions of each database that declares any.
     extensions: BTreeMap<String, Vec<String>>,
 }
 
 impl DeclaredObjects {
     #[must_use]
-    pub fn from_store(store: &PrivacyDataStore, passwords: &Passwords) -> Self {
+    pub fn from_store(store: &PrivacyDataStore, passwords: &RolePasswords) -> Self {
         let spec = &store.spec;
         let app = (&spec.database.name, &spec.database.extensions);
         let others = spec.databases.iter().map(|d| (&d.name, &d.extensions));

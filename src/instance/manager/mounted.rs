@@ -13,7 +13,7 @@ use crate::postgres::settings::BackupSettings;
 use domicile_backup::place::{self, SuspendedBackups};
 use domicile_backup::retention;
 use domicile_shared::authorities;
-use domicile_shared::tls::{Certificate, Credentials, Passwords};
+use domicile_shared::tls::{Certificate, Credentials, RolePasswords};
 use jiff::Timestamp;
 
 /// The last loaded contents of the mounted Secrets.
@@ -29,7 +29,7 @@ pub(super) struct MountedSecrets {
     /// The credentials of the application's role.
     pub(super) credentials: Option<Credentials>,
     /// The passwords of declared roles.
-    pub(super) role_passwords: Passwords,
+    pub(super) role_passwords: RolePasswords,
     /// The backup destination. `None` if no backups are to be written.
     pub(super) backup: Option<place::BackupSecret>,
     /// The settings that apply while backups exist but writing to the bucket is suspended.
@@ -79,7 +79,7 @@ impl MountedSecrets {
             Ok(None) => {}
             Err(e) => warn!(error = %e, "failed to read the application credentials Secret"),
         }
-        match Passwords::read(&config.roles) {
+        match RolePasswords::read(&config.roles) {
             Ok(roles) => self.role_passwords = roles,
             Err(e) => {
                 warn!(error = %e, "failed to read the Secret with the passwords of declared roles");
@@ -104,9 +104,9 @@ impl MountedSecrets {
             warn!(error = %e, "failed to write the server certificate for PostgreSQL");
             return None;
         }
-        self.trusted_cas = authorities::authorities(new.ca());
-        self.signed_by = authorities::signer(new.cert());
-        self.certificate_expiry = new.ends();
+        self.trusted_cas = authorities::bundle_key_ids(new.ca());
+        self.signed_by = authorities::issuer_key_id(new.cert());
+        self.certificate_expiry = new.not_after();
         self.certificate = Some(new.clone());
         Some(new)
     }

@@ -288,7 +288,7 @@ pub async fn validate_parameters(context: &JobContext, requested: BTreeMap<Strin
 async fn postgres_accepts(context: &JobContext, parameters: &BTreeMap<String, String>) -> bool {
     let build_command = || -> std::io::Result<Command> {
         let dir = context.run_dir.join("trial");
-        tls::make_private(&dir)?;
+        tls::create_private_dir(&dir)?;
         let text: String = parameters
             .iter()
             .map(|(k, v)| format!("{k} = {}\n", settings::quote(v)))

@@ -306,7 +306,7 @@ fn segment_starts(start: Lsn, end: Lsn, segment_size: u64) -> impl Iterator<Item
 /// them.
 fn preserve_wal(root: &Path, pg_wal: &Path) -> anyhow::Result<PathBuf> {
     let preserved_dir = root.join(volume::STAGING_DIR);
-    tls::make_private(&preserved_dir)?;
+    tls::create_private_dir(&preserved_dir)?;
     for entry in std::fs::read_dir(pg_wal)?.flatten() {
         if entry.file_name().len() == 24 {
             std::fs::hard_link(entry.path(), preserved_dir.join(entry.file_name()))?;

@@ -227,5 +227,5 @@ pub(super) fn query_timeout_message(timeout: Duration) -> String {
 /// Converts the error to one without PostgreSQL's message, which could contain personal data.
 #[must_use]
 pub fn redact_error(error: &tokio_postgres::Error) -> anyhow::Error {
-    anyhow::Error::msg(domicile_shared::postgres::refusal(error))
+    anyhow::Error::msg(domicile_shared::postgres::redact_error(error))
 }

@@ -49,7 +49,7 @@ const RESET_SQL: &str = "SELECT domicile.pg_stat_statements_reset()";
 /// Call this before starting PostgreSQL. If it fails, the library must not be preloaded.
 pub fn link_query_text_dir(pgdata: &Path, run_dir: &Path) -> io::Result<()> {
     let (text_dir, memory_dir) = (pgdata.join(QUERY_TEXT_DIR), run_dir.join(STATEMENTS_FOLDER).join(QUERY_TEXT_DIR));
-    tls::make_private(&memory_dir)?;
+    tls::create_private_dir(&memory_dir)?;
     if std::fs::read_link(&text_dir).is_ok_and(|target| target == memory_dir) {
         return Ok(());
     }
@@ -63,7 +63,7 @@ pub fn unlink_query_text_dir(pgdata: &Path) -> io::Result<()> {
     let text_dir = pgdata.join(QUERY_TEXT_DIR);
     if text_dir.is_symlink() {
         remove_if_exists(&text_dir)?;
-        tls::make_private(&text_dir)?;
+        tls::create_private_dir(&text_dir)?;
     }
     Ok(())
 }

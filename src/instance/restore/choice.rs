@@ -18,7 +18,7 @@ use domicile_backup::bucket::BackupBucket;
 use domicile_backup::layout::{self, LINEAGE_FILE, LineageMetadata, Lsn, key_suffix};
 use domicile_backup::log::WalIndex;
 use domicile_backup::place::BackupSecret;
-use domicile_shared::sealing::Keys;
+use domicile_shared::sealing::Keyring;
 
 const MAX_METADATA_BYTES: usize = 64 << 10;
 /// The tolerated difference between the bucket's clock and the instances' clocks.
@@ -80,12 +80,12 @@ impl LineageContents {
 /// several stores and the choice is ambiguous.
 pub async fn select_backup(
     mounted: &BackupSecret,
-    keys: &Keys,
+    keys: &Keyring,
     target: RecoveryTarget,
     system_identifier: Option<&str>,
 ) -> Result<SelectedBackup, String> {
     let read_error = |e| format!("failed to read the backups: {e}");
-    let key_ids: BTreeSet<String> = keys.public().map(|key| key_suffix(&key).to_owned()).collect();
+    let key_ids: BTreeSet<String> = keys.public_keys().map(|key| key_suffix(&key).to_owned()).collect();
     // Earlier releases did not record the key.
     let is_decryptable = |backup: &BaseBackup| backup.key.as_ref().is_none_or(|key| key_ids.contains(key));
     let mut undecryptable = 0;

@@ -39,8 +39,8 @@ use domicile_erasure::{Connector, Limits, PostgreSql, Presence, Socket, Subject}
 use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::{Evidence, Identifiers};
 use domicile_shared::files::read_bounded;
-use domicile_shared::postgres::Address;
-use domicile_shared::sealing::Keys;
+use domicile_shared::postgres::PgConnector;
+use domicile_shared::sealing::Keyring;
 
 /// The role that re-applies the erasures.
 pub const RESTORE_ROLE: &str = "domicile_restore";
@@ -59,7 +59,7 @@ pub struct ErasureReplay<'a> {
     /// The application's database.
     pub database: &'a str,
     /// The keys that decrypt the journal.
-    pub keys: &'a Keys,
+    pub keys: &'a Keyring,
     /// The restore request, with the user's declarations of renamed, absent and unrelated tables.
     pub request: &'a RestoreRequest,
     /// Whether this is a restore test. Its data is discarded, its recovery target is random, and
@@ -514,11 +514,11 @@ pub async fn run_checks(
     if checks.is_empty() {
         return Ok(());
     }
-    let address = Address::of_socket(&server.run_dir, POSTGRES_PORT, database, RESTORE_ROLE, "domicile");
+    let address = PgConnector::from_socket(&server.run_dir, POSTGRES_PORT, database, RESTORE_ROLE, "domicile");
     for check in checks {
         // Use a new connection for each check, so that one check cannot affect the next.
         let session = address
-            .primary(SQL_TIMEOUT)
+            .connect_primary(SQL_TIMEOUT)
             .await
             .map_err(|e| e.to_string())?;
         let result = session.client.batch_execute("BEGIN READ ONLY").await;

@@ -21,7 +21,7 @@ use domicile_backup::bucket::BackupBucket;
 use domicile_backup::layout::{WalObject, parse_segment_name, segment_name};
 use domicile_backup::log::WalIndex;
 use domicile_backup::pack::decrypt_and_decompress;
-use domicile_shared::sealing::Keys;
+use domicile_shared::sealing::Keyring;
 
 /// Number of segments to prefetch into memory, at 4 MiB each.
 const PREFETCH_SEGMENTS: u64 = 16;
@@ -42,7 +42,7 @@ pub struct WalSource {
     pub wal: WalIndex,
     pub segment_bytes: u64,
     /// The keys that decrypt the files.
-    pub keys: Arc<Keys>,
+    pub keys: Arc<Keyring>,
 }
 
 /// Responds to `restore_command` until it is dropped.
@@ -221,7 +221,7 @@ async fn find_current_object(bucket: &BackupBucket, replaced: &WalObject, segmen
 /// Decrypts and decompresses a WAL file. Pads a partial segment with zeros, because PostgreSQL
 /// requires the full size.
 fn decode_wal_file(
-    keys: &Keys,
+    keys: &Keyring,
     ciphertext: &[u8],
     object: &WalObject,
     segment_bytes: Option<u64>,

@@ -52,7 +52,7 @@ use domicile_backup::layout::{LineageMetadata, Lsn, format_lsn};
 use domicile_backup::order::{RESTORE_REQUEST_FILE, RestoreRequest};
 use domicile_backup::place::BackupSecret;
 use domicile_shared::files::read_bounded;
-use domicile_shared::sealing::Keys;
+use domicile_shared::sealing::Keyring;
 
 /// Restores a store's data directory from a backup. Runs as an init container of the first primary.
 #[derive(clap::Args, Clone, Debug)]
@@ -217,7 +217,7 @@ async fn restore(args: &RestoreArgs, children: &reaper::ChildRegistry) -> Result
 ///
 /// A restore to the latest commit fails if the WAL archive has a gap or a newer lineage has no base
 /// backup, because it would silently lose the later commits.
-async fn select_restorable_backup(mounted: &BackupSecret, keys: &Keys, target: RecoveryTarget) -> Result<SelectedBackup, String> {
+async fn select_restorable_backup(mounted: &BackupSecret, keys: &Keyring, target: RecoveryTarget) -> Result<SelectedBackup, String> {
     let started = Instant::now();
     loop {
         let selected = choice::select_backup(mounted, keys, target, None).await?;
@@ -310,7 +310,7 @@ struct RestoreContext<'a> {
     tools: &'a JobContext,
     volume: &'a Volume,
     mounted: &'a BackupSecret,
-    keys: &'a Arc<Keys>,
+    keys: &'a Arc<Keyring>,
 }
 
 impl RestoreContext<'_> {
@@ -409,7 +409,7 @@ fn read_request(dir: &Path) -> Result<(BackupSecret, RestoreRequest), String> {
     Ok((mounted, request))
 }
 
-fn read_keys(dir: &Path) -> Result<Keys, String> {
+fn read_keys(dir: &Path) -> Result<Keyring, String> {
     let read_error = |e: std::io::Error| format!("failed to read the backup keys: {e}");
     let mut keys = Vec::new();
     for entry in std::fs::read_dir(dir).map_err(read_error)? {
@@ -427,5 +427,5 @@ fn read_keys(dir: &Path) -> Result<Keys, String> {
         return Err("no backup keys were found; check that the source store's Secret STORE-backup-keys exists, or correct \
              spec.restore.keysSecretRef".to_owned());
     }
-    Keys::new(keys)
+    Keyring::new(keys)
 }

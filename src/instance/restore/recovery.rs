@@ -75,7 +75,7 @@ async fn run_recovery(
     source: WalSource,
     recovery_target: RecoveryTarget,
 ) -> anyhow::Result<RecoveredPostgres> {
-    tls::make_private(&run_dir.join("conf"))?;
+    tls::create_private_dir(&run_dir.join("conf"))?;
     let saved_auto_conf = files::read_bounded(&pgdata.join(AUTO_CONF_FILE), 1 << 20)?;
     files::replace(&pgdata.join(AUTO_CONF_FILE), b"", 0o600)?;
     files::replace(&pgdata.join("recovery.signal"), b"", 0o600)?;

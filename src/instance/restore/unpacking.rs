@@ -16,7 +16,7 @@ use crate::postgres::programs;
 use domicile_backup::backups::BaseBackup;
 use domicile_backup::bucket::BackupBucket;
 use domicile_backup::layout::base_backup_chunk_path;
-use domicile_shared::sealing::Keys;
+use domicile_shared::sealing::Keyring;
 use domicile_shared::tls;
 
 const MAX_CHUNK_BYTES: usize = 64 << 20;
@@ -31,7 +31,7 @@ pub async fn download_and_extract(
     tools: &JobContext,
     bucket: &BackupBucket,
     backup: &BaseBackup,
-    keys: &Arc<Keys>,
+    keys: &Arc<Keyring>,
     pgdata: &Path,
 ) -> Result<(), String> {
     let (sender, receiver) = mpsc::channel(1);
@@ -85,10 +85,10 @@ impl Read for ChunkReader {
     }
 }
 
-fn extract(chunks: ChunkReader, keys: &Keys, pgdata: &Path) -> Result<(), String> {
+fn extract(chunks: ChunkReader, keys: &Keyring, pgdata: &Path) -> Result<(), String> {
     let extract_error = |e: std::io::Error| format!("could not be extracted: {e}");
-    tls::make_private(pgdata).map_err(extract_error)?;
-    let compressed = keys.open(chunks)?;
+    tls::create_private_dir(pgdata).map_err(extract_error)?;
+    let compressed = keys.decrypt(chunks)?;
     let tar = zstd::stream::read::Decoder::new(compressed).map_err(extract_error)?;
     let mut archive = tar::Archive::new(tar);
     archive.set_preserve_permissions(true);

@@ -31,7 +31,7 @@ use domicile_api::names::rights::{Role, role};
 use domicile_api::rights_workflow::Backlog;
 use domicile_api::{PrivacyDataStore, RightsWorkflow, names};
 use domicile_ledger::LedgerCounts;
-use domicile_shared::postgres::{Address, ClientIdentity, Session, Trouble, code};
+use domicile_shared::postgres::{PgConnector, ClientIdentity, Session, ConnectError, sqlstate};
 
 /// How often the loop checks which ledgers are due for a poll.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
@@ -335,18 +335,18 @@ pub async fn connect_to_ledger(
             issued
         }
     };
-    let connect_error = |connect_error: Trouble| match connect_error {
-        Trouble::Unreachable(_) => "no primary is reachable",
-        Trouble::Credentials(_) => {
+    let connect_error = |connect_error: ConnectError| match connect_error {
+        ConnectError::Unreachable(_) => "no primary is reachable",
+        ConnectError::Credentials(_) => {
             "the primary rejected the operator's database role, which may not have been created yet"
         }
-        Trouble::NoDatabase(_) => "the ledger database does not exist yet",
-        Trouble::Setup(_) => "the operator's client certificate is not usable",
+        ConnectError::NoDatabase(_) => "the ledger database does not exist yet",
+        ConnectError::Setup(_) => "the operator's client certificate is not usable",
     };
-    let address = Address::of_store_with(&database, &role, &identity, "domicile-operator")
+    let address = PgConnector::for_store_with_identity(&database, &role, &identity, "domicile-operator")
         .map_err(connect_error)?
-        .options(SESSION_OPTIONS);
-    Box::pin(address.primary(CONNECT_TIMEOUT)).await.map_err(connect_error)
+        .with_options(SESSION_OPTIONS);
+    Box::pin(address.connect_primary(CONNECT_TIMEOUT)).await.map_err(connect_error)
 }
 
 async fn query_summary(
@@ -359,13 +359,13 @@ async fn query_summary(
     let mut result = session.client.query_one(latest, &[]).await;
     // Instances are upgraded after the operator, and until then the ledger has only the older
     // functions.
-    let is_undefined_function = |error: &tokio_postgres::Error| code(error).is_some_and(|c| c.code() == "42883");
+    let is_undefined_function = |error: &tokio_postgres::Error| sqlstate(error).is_some_and(|c| c.code() == "42883");
     for sql in fallbacks {
         if result.as_ref().is_err_and(is_undefined_function) {
             result = session.client.query_one(sql, &[]).await;
         }
     }
-    let row = result.map_err(|error| match code(&error) {
+    let row = result.map_err(|error| match sqlstate(&error) {
         Some(code) if ["42883", "3F000"].contains(&code.code()) => {
             "the ledger schema has not been created yet"
         }

@@ -22,7 +22,7 @@ use domicile_api::table_name::split_or;
 use domicile_api::{PrivacyDataStore, names};
 use domicile_ledger::workflow_file;
 use domicile_rules::residency::Permissions;
-use domicile_shared::postgres::Database;
+use domicile_shared::postgres::StoreDatabase;
 
 /// The part of a workflow's spec that the residency policy permits, and the problems with the rest.
 #[derive(Clone, Debug)]
@@ -346,7 +346,7 @@ fn check_joined_tables(
 /// Returns the connection settings for a store's database, with every instance as a candidate host.
 /// Returns `None` while the store has no instances.
 #[must_use]
-pub fn store_database(store: &PrivacyDataStore, name: String) -> Option<Database> {
+pub fn store_database(store: &PrivacyDataStore, name: String) -> Option<StoreDatabase> {
     let namespace = store.namespace().unwrap_or_default();
     let mut instances: Vec<_> = store.status.iter().flat_map(|s| &s.instances).collect();
     // An entry without a region belongs to an instance that no longer exists.
@@ -361,7 +361,7 @@ pub fn store_database(store: &PrivacyDataStore, name: String) -> Option<Database
         .map(|i| format!("{}.{namespace}.svc", i.name))
         .collect();
     let port = names::POSTGRES_PORT;
-    (!hosts.is_empty()).then_some(Database {
+    (!hosts.is_empty()).then_some(StoreDatabase {
         hosts,
         port,
         name,

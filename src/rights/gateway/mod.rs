@@ -60,7 +60,7 @@ use auth::Authentication;
 use auth::questions::Subject;
 use auth::reviews::Tokens;
 use domicile_api::names::rights::{GATEWAY_PORT, paths};
-use domicile_shared::log_line::name_process;
+use domicile_shared::log_line::set_process_field;
 use metrics::Metrics;
 use serve::{Phase, Server};
 
@@ -195,8 +195,8 @@ pub async fn run_with(
         own: None,
     })?;
     let workflow = settings.workflow();
-    name_process("namespace", &workflow.namespace);
-    name_process("workflow", &workflow.name);
+    set_process_field("namespace", &workflow.namespace);
+    set_process_field("workflow", &workflow.name);
     let subject = Subject {
         namespace: workflow.namespace.clone(),
         workflow: workflow.name.clone(),

@@ -70,7 +70,7 @@ async fn counts(State(view): State<View>) -> Response {
 }
 
 async fn metrics(State(view): State<View>) -> Response {
-    telemetry::metrics(view.metrics.text())
+    telemetry::metrics_response(view.metrics.text())
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ use domicile_api::names::rights::{Role, role};
 use domicile_ledger::sealing::Keyring;
 use domicile_ledger::workflow_file::{self, Target, Workflow};
 use domicile_ledger::{SubmitResult, Ledger, LedgerError, EncryptedSubmission, WorkNotifier};
-use domicile_shared::postgres::Database;
+use domicile_shared::postgres::StoreDatabase;
 
 const LOOK: Duration = Duration::from_secs(5);
 
@@ -156,7 +156,7 @@ fn check(workflow: &Workflow) -> anyhow::Result<()> {
 
 fn reach(places: &Places, workflow: &Workflow) -> anyhow::Result<Reach> {
     let user = role(&workflow.name, Role::Gateway);
-    let database: &Database = &workflow.ledger;
+    let database: &StoreDatabase = &workflow.ledger;
     let tls: &Path = &places.tls;
     let ledger = Ledger::new(database, &user, tls, places.connections, "domicile gateway")?;
     let waker = Arc::new(ledger.work_notifier());

@@ -72,7 +72,7 @@ async fn readyz(State(view): State<View>) -> Response {
 }
 
 async fn metrics(State(view): State<View>) -> Response {
-    telemetry::metrics(view.metrics.text())
+    telemetry::metrics_response(view.metrics.text())
 }
 
 #[cfg(test)]

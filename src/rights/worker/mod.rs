@@ -71,7 +71,7 @@ use domicile_ledger::Ledger;
 use domicile_ledger::sealing::Keyring;
 use domicile_ledger::workflow_file::{self, Target, Workflow};
 use domicile_shared::http::serve_routes;
-use domicile_shared::log_line::name_process;
+use domicile_shared::log_line::set_process_field;
 
 /// How often the configuration is reread. The kubelet takes up to a minute to update the file, so
 /// this adds little delay.
@@ -301,8 +301,8 @@ impl Worker {
         keys: &Keyring,
         tasks: &mut JoinSet<()>,
     ) -> anyhow::Result<ActiveWorkflow> {
-        name_process("namespace", &workflow.namespace);
-        name_process("workflow", &workflow.name);
+        set_process_field("namespace", &workflow.namespace);
+        set_process_field("workflow", &workflow.name);
         let role = role(&workflow.name, Role::Worker);
         let application = format!("domicile worker {}", self.args.name);
         let ledger = Ledger::new(

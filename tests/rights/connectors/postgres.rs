@@ -13,7 +13,7 @@ use domicile::api::rights_targets::TableErasure;
 use domicile::connectors::{Connector, Limits, connect_within};
 use domicile::ledger::model::{Evidence, Identifiers};
 use domicile::ledger::workflow_file::{System, Target};
-use domicile::shared::postgres::{Address, Database};
+use domicile::shared::postgres::{PgConnector, StoreDatabase};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -91,7 +91,7 @@ pub fn rules() -> Vec<TableErasure> {
     ]
 }
 
-pub fn target(name: &str, store: Option<Database>, erase: Vec<TableErasure>) -> Target {
+pub fn target(name: &str, store: Option<StoreDatabase>, erase: Vec<TableErasure>) -> Target {
     Target {
         name: name.into(),
         regions: vec!["here".into()],
@@ -274,8 +274,8 @@ impl Postgres {
         MutexGuard::map(own, |own| own.as_mut().unwrap())
     }
 
-    pub fn database(&self, hosts: &[&str]) -> Database {
-        Database {
+    pub fn database(&self, hosts: &[&str]) -> StoreDatabase {
+        StoreDatabase {
             hosts: hosts.iter().map(|h| (*h).to_owned()).collect(),
             port: PORT,
             name: "app".into(),
@@ -614,8 +614,8 @@ impl World for Postgres {
         self.server.value("SELECT pg_reload_conf()").await;
         let database = self.database(&[&self.server.address]);
         until("the server trusts the new CA", async || {
-            let address = Address::of_store(&database, ROLE, self.tls.path(), "world").unwrap();
-            address.primary(LIMITS.connect).await.is_ok()
+            let address = PgConnector::for_store(&database, ROLE, self.tls.path(), "world").unwrap();
+            address.connect_primary(LIMITS.connect).await.is_ok()
         })
         .await;
         self.end_sessions().await;

@@ -3,7 +3,7 @@
 
 use domicile::connectors::Presence;
 use domicile::ledger::erased::ErasureJournalEntry;
-use domicile::shared::sealing::{KeyPair, Keys};
+use domicile::shared::sealing::{KeyPair, Keyring};
 
 use super::postgres::{rule, world};
 use super::suite::{erase, erased, identifiers, probe, proven};
@@ -46,7 +46,7 @@ async fn a_request_waits_until_the_backups_have_whom_it_erased() {
     let row = row
         .query_one("SELECT sealed FROM domicile.erased", &[])
         .await;
-    let keys = Keys::new([key.private()]).unwrap();
+    let keys = Keyring::new([key.private()]).unwrap();
     let noted = ErasureJournalEntry::decrypt(&keys, row.unwrap().get(0)).unwrap();
     assert_eq!(noted.rules, rules);
     // The entry has only the identifiers that the rules need, and includes subjects who had no

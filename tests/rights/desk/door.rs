@@ -9,7 +9,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use domicile::api::names::rights::{Role, role};
 use domicile::desk::{server, settings};
-use domicile::shared::postgres::client_config;
+use domicile::shared::postgres::tls_client_config;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::json;
@@ -127,7 +127,7 @@ async fn the_printed_link_leads_to_the_desk() {
         assert_eq!(said, "Serving the desk of workflow consumers as ServiceAccount front-desk. Press Ctrl+C to stop. Open this link:");
         let link = lines.next_line().await.unwrap().unwrap().trim().to_owned();
 
-        let tls = client_config(Some(bed.authority.pem.as_bytes()), None).unwrap();
+        let tls = tls_client_config(Some(bed.authority.pem.as_bytes()), None).unwrap();
         let browser = reqwest::Client::builder()
             .tls_backend_preconfigured(tls)
             .redirect(reqwest::redirect::Policy::none())

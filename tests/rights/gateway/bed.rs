@@ -8,7 +8,7 @@ use domicile::api::names::rights::{Role, database, role};
 use domicile::ledger::workflow_file::{Target, Workflow};
 use domicile::ledger::{Ledger, migrate, roles};
 use domicile::rights::gateway::{self, Addresses};
-use domicile::shared::postgres::Database;
+use domicile::shared::postgres::StoreDatabase;
 use jiff::{Timestamp, ToSpan as _, tz::TimeZone};
 use serde_json::json;
 use tempfile::TempDir;
@@ -107,7 +107,7 @@ impl Bed {
 
     /// Returns a ledger client with the worker role.
     pub fn worker(&self) -> Ledger {
-        let database: Database = self.workflow().ledger;
+        let database: StoreDatabase = self.workflow().ledger;
         let name = role(WORKFLOW, Role::Worker);
         Ledger::new(&database, &name, &self.tls(Role::Worker), 2, "test").unwrap()
     }

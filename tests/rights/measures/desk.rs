@@ -11,7 +11,7 @@ use domicile::api::names::rights::{Role, role};
 use domicile::ledger::model::{Submission, Identifiers, Kind};
 use domicile::ledger::{Ledger, EncryptedSubmission};
 use domicile::rules::deadlines::clocks;
-use domicile::shared::postgres::client_config;
+use domicile::shared::postgres::tls_client_config;
 use jiff::{Timestamp, ToSpan as _, Unit};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep};
@@ -69,7 +69,7 @@ fn sealed(ledger: &Desk, numbers: Range<u32>) -> Vec<EncryptedSubmission> {
 }
 
 fn client() -> reqwest::Client {
-    let tls = client_config(Some(Authority::new().pem.as_bytes()), None).unwrap();
+    let tls = tls_client_config(Some(Authority::new().pem.as_bytes()), None).unwrap();
     let client = reqwest::Client::builder().tls_backend_preconfigured(tls);
     client.no_proxy().timeout(PATIENCE).build().unwrap()
 }

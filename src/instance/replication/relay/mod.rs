@@ -241,7 +241,7 @@ impl Relay {
         // PostgreSQL reports its upstream by the configured host, which is this directory, so name
         // it after the upstream.
         let socket_dir = config.run_dir.join("relay").join(&upstream.name);
-        tls::make_private(&socket_dir)?;
+        tls::create_private_dir(&socket_dir)?;
         let path = socket_dir.join(format!(".s.PGSQL.{}", upstream.port));
         let _ = std::fs::remove_file(&path);
         let listener = UnixListener::bind(&path)

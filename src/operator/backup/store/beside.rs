@@ -12,7 +12,7 @@ use domicile_api::conditions::reasons;
 use domicile_api::{PrivacyDataStore, names};
 use domicile_backup::erased::{JournalRow, JournalBatch};
 use domicile_backup::place::SUSPENDED_FILE;
-use domicile_shared::postgres::Address;
+use domicile_shared::postgres::PgConnector;
 use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, Client};
 
@@ -87,9 +87,9 @@ pub async fn query_journal(app: &Secret) -> Result<(JournalBatch, usize), String
     // The query parameters are meant for application drivers.
     let uri = uri.split('?').next().unwrap_or_default();
     let ca = secret_value("ca.crt").map(|ca| ca.0.as_slice());
-    let address = Address::of_url(uri, ca, "domicile-operator").map_err(|e| e.to_string())?;
-    let address = address.options(SESSION_OPTIONS);
-    let session = Box::pin(address.primary(QUERY_TIMEOUT));
+    let address = PgConnector::from_url(uri, ca, "domicile-operator").map_err(|e| e.to_string())?;
+    let address = address.with_options(SESSION_OPTIONS);
+    let session = Box::pin(address.connect_primary(QUERY_TIMEOUT));
     let session = session.await.map_err(|e| e.to_string())?;
     let query_failed = |_| "the query on domicile.erased failed".to_owned();
     let query = async {

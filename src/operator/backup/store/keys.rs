@@ -12,7 +12,7 @@ use anyhow::Context as _;
 use domicile_api::{PrivacyDataStore, names};
 use domicile_backup::layout::{day_from_key_name, key_suffix, key_name};
 use domicile_backup::retention::{self, format_day};
-use domicile_shared::sealing::{KeyPair, public_half};
+use domicile_shared::sealing::{KeyPair, derive_public_key};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
@@ -168,7 +168,7 @@ impl BackupKeys {
 }
 
 fn public_key(private: &ByteString) -> Option<String> {
-    public_half(std::str::from_utf8(&private.0).ok()?).ok()
+    derive_public_key(std::str::from_utf8(&private.0).ok()?).ok()
 }
 
 /// Adds the keys of `previous` that `keys` does not hold under any name. Returns whether it added

@@ -11,7 +11,7 @@ use domicile_api::{RightsWorkflow, names};
 use domicile_backup::bucket::BackupBucket;
 use domicile_backup::layout::{self, KEYS_DIR, WORKFLOW_KEYS_DIR};
 use domicile_backup::retention;
-use domicile_shared::sealing::{public_half, seal};
+use domicile_shared::sealing::{derive_public_key, encrypt};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
@@ -116,7 +116,7 @@ impl KeyEscrow {
             if same_recipient && escrowed.contains(&name) {
                 continue;
             }
-            let encrypted = seal(recipient, key)
+            let encrypted = encrypt(recipient, key)
                 .map_err(|error| format!("spec.backup.recoveryRecipient: {error}"))?;
             let uploaded = bucket.put(&name, encrypted).await;
             uploaded.map_err(|e| format!("failed to upload recovery keys: {}", e.detail))?;
@@ -151,7 +151,7 @@ fn backup_key_objects(keys: &BackupKeys) -> Result<BTreeMap<String, &[u8]>, Stri
     let mut objects = BTreeMap::new();
     for (day, private) in keys.private_keys_by_day() {
         let text = std::str::from_utf8(private).map_err(|e| e.to_string())?;
-        objects.insert(layout::daily_key_path(day, &public_half(text)?), private);
+        objects.insert(layout::daily_key_path(day, &derive_public_key(text)?), private);
     }
     Ok(objects)
 }

@@ -28,7 +28,7 @@ use zeroize::Zeroizing;
 use crate::pieces::{Frame, Frames, malformed};
 use domicile_ledger::ArchivePart;
 use domicile_ledger::export_omissions::ExportOmission;
-use domicile_shared::html::escaped;
+use domicile_shared::html::escape_html;
 use files::{ArchiveFiles, WrittenFile};
 use pages::{HtmlTable, link};
 
@@ -281,7 +281,7 @@ fn for_people<W: Write>(
 }
 
 fn heading(out: &mut impl Write, name: &str) -> io::Result<()> {
-    writeln!(out, "<h2>{}</h2>", escaped(name))
+    writeln!(out, "<h2>{}</h2>", escape_html(name))
 }
 
 fn write_index(out: &mut impl Write, contents: &Contents, targets: &[Summary]) -> io::Result<()> {
@@ -296,8 +296,8 @@ fn write_index(out: &mut impl Write, contents: &Contents, targets: &[Summary]) -
     for target in targets {
         let incomplete = contents.omitted.iter().any(|o| o.target == target.target);
         let name = match target.pages.split_first() {
-            None if incomplete => format!("{}: see below", escaped(&target.target)),
-            None => format!("{}: no data found", escaped(&target.target)),
+            None if incomplete => format!("{}: see below", escape_html(&target.target)),
+            None => format!("{}: no data found", escape_html(&target.target)),
             Some((first, more)) => {
                 let more = more.iter().zip(2..);
                 let more = more.map(|(path, n)| format!(" {}", link(path, &format!("page {n}"))));
@@ -323,7 +323,7 @@ fn write_index(out: &mut impl Write, contents: &Contents, targets: &[Summary]) -
     }
     writeln!(out, "<h2>Not included</h2>\n<ul>")?;
     for omission in &contents.omitted {
-        writeln!(out, "<li>{}</li>", escaped(&omission.to_string()))?;
+        writeln!(out, "<li>{}</li>", escape_html(&omission.to_string()))?;
     }
     writeln!(out, "</ul>")
 }

@@ -6,7 +6,7 @@
 use std::io::{self, Write};
 
 use domicile_ledger::export_omissions::is_withheld_marker;
-use domicile_shared::html::escaped;
+use domicile_shared::html::escape_html;
 use serde_json::{Map, Value};
 
 /// The start of every page, including its Content Security Policy.
@@ -27,7 +27,7 @@ td table, td ul { margin: 0 }
 /// Writes the head and the title of a page.
 pub fn begin(out: &mut impl Write, title: &str) -> io::Result<()> {
     out.write_all(HEAD.as_bytes())?;
-    let title = escaped(title);
+    let title = escape_html(title);
     writeln!(out, "<title>{title}</title>\n<h1>{title}</h1>")
 }
 
@@ -43,7 +43,7 @@ pub fn link(path: &str, text: &str) -> String {
             other => url.push_str(&format!("%{other:02X}")),
         }
     }
-    format!("<a href=\"./{url}\">{}</a>", escaped(text))
+    format!("<a href=\"./{url}\">{}</a>", escape_html(text))
 }
 
 /// Renders consecutive records with the same fields as one table.
@@ -69,7 +69,7 @@ impl HtmlTable {
             self.end(out)?;
             write!(out, "<table>\n<tr>")?;
             for name in fields.keys() {
-                write!(out, "<th>{}</th>", escaped(name))?;
+                write!(out, "<th>{}</th>", escape_html(name))?;
             }
             writeln!(out, "</tr>")?;
             self.columns = Some(fields.keys().cloned().collect());
@@ -96,7 +96,7 @@ impl HtmlTable {
 fn cell(out: &mut impl Write, value: &Value) -> io::Result<()> {
     match value {
         Value::Null => Ok(()),
-        Value::String(text) => write!(out, "{}", escaped(text)),
+        Value::String(text) => write!(out, "{}", escape_html(text)),
         Value::Bool(_) | Value::Number(_) => write!(out, "{value}"),
         Value::Array(values) => {
             write!(out, "<ul>")?;
@@ -111,7 +111,7 @@ fn cell(out: &mut impl Write, value: &Value) -> io::Result<()> {
         Value::Object(fields) => {
             write!(out, "<table>")?;
             for (name, value) in fields {
-                write!(out, "<tr><th>{}</th><td>", escaped(name))?;
+                write!(out, "<tr><th>{}</th><td>", escape_html(name))?;
                 cell(out, value)?;
                 write!(out, "</td></tr>")?;
             }

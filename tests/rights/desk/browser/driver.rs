@@ -7,7 +7,7 @@
 use std::path::Path;
 use std::process::Stdio;
 
-use domicile::shared::postgres::client_config;
+use domicile::shared::postgres::tls_client_config;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
@@ -69,7 +69,7 @@ impl Browser {
             }
         };
         // WebDriver uses plain HTTP, but reqwest requires a TLS configuration anyway.
-        let tls = client_config(Some(Authority::new().pem.as_bytes()), None).unwrap();
+        let tls = tls_client_config(Some(Authority::new().pem.as_bytes()), None).unwrap();
         let http = reqwest::Client::builder()
             .tls_backend_preconfigured(tls)
             .no_proxy()
