@@ -5,40 +5,40 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::message::{Effect, Message, Story};
-use super::node::{Local, Node};
-use super::planted::Mistake;
-use super::role::{Election, Phase, Role};
-use super::types::{Configuration, Id, Millis, Term};
+use super::message::{Effect, Message, FailoverMilestone};
+use super::node::{LocalState, Node};
+use super::planted::Mutation;
+use super::role::{Election, ElectionPhase, Role};
+use super::types::{Configuration, VoterId, Millis, Term};
 
-impl<I: Id> Node<I> {
+impl<I: VoterId> Node<I> {
     // --- Failure detection
 
-    pub(super) fn suspect(&mut self, now: Millis, direct: bool) {
-        if self.suspected.is_some() {
+    pub(super) fn suspect_primary(&mut self, now: Millis, direct: bool) {
+        if self.suspicion.is_some() {
             return;
         }
         let primary = self
-            .durable
+            .persistent
             .configuration
             .as_ref()
-            .map(|c| c.primary.clone());
-        self.tell(Story::Detected { primary, direct });
-        let delay = self.delay();
-        self.suspected = Some((now, delay));
+            .map(|config| config.primary.clone());
+        self.report(FailoverMilestone::FailureDetected { primary, direct });
+        let delay = self.candidacy_delay();
+        self.suspicion = Some((now, delay));
     }
 
     /// Returns how long this candidate waits to let higher-ranked candidates go first.
-    pub(super) fn delay(&mut self) -> Millis {
-        let Some(c) = self
-            .durable
+    pub(super) fn candidacy_delay(&mut self) -> Millis {
+        let Some(config) = self
+            .persistent
             .configuration
             .as_ref()
-            .filter(|c| c.voters.len() > 1)
+            .filter(|config| config.voters.len() > 1)
         else {
             return 0;
         };
-        let (rank, stagger) = (self.rank(c), self.timing.stagger);
+        let (rank, stagger) = (self.rank(config), self.timing.candidate_stagger);
         if rank == 0 {
             return 0;
         }
@@ -46,22 +46,22 @@ impl<I: Id> Node<I> {
     }
 
     /// Returns this candidate's position in the order of candidates, where 0 goes first.
-    fn rank(&self, c: &Configuration<I>) -> Millis {
+    fn rank(&self, config: &Configuration<I>) -> Millis {
         let successor = self
-            .farewell
+            .step_down_notice
             .as_ref()
-            .filter(|(term, _)| *term == c.term)
+            .filter(|(term, _)| *term == config.term)
             .and_then(|(_, successor)| successor.clone());
-        if self.only(c) || successor.as_ref() == Some(&self.me) {
+        if self.is_sole_candidate(config) || successor.as_ref() == Some(&self.me) {
             return 0;
         }
-        let mut rank = c
+        let mut rank = config
             .may_be_primary
             .iter()
-            .filter(|v| **v != c.primary && Some(*v) != successor.as_ref())
+            .filter(|v| **v != config.primary && Some(*v) != successor.as_ref())
             .position(|v| *v == self.me)
             // The old primary goes last, because it must recover first.
-            .unwrap_or(c.may_be_primary.len());
+            .unwrap_or(config.may_be_primary.len());
         if successor.is_some() {
             rank += 3;
         }
@@ -69,100 +69,100 @@ impl<I: Id> Node<I> {
     }
 
     /// Returns whether this is the only instance that may be primary.
-    fn only(&self, c: &Configuration<I>) -> bool {
-        c.may_be_primary.len() == 1 && c.may_be_primary.contains(&self.me)
+    fn is_sole_candidate(&self, config: &Configuration<I>) -> bool {
+        config.may_be_primary.len() == 1 && config.may_be_primary.contains(&self.me)
     }
 
-    pub(super) fn eligible(&self) -> bool {
-        let Some(c) = self.basis() else {
+    pub(super) fn can_run_for_election(&self) -> bool {
+        let Some(config) = self.latest_configuration() else {
             return false;
         };
-        c.voters.contains(&self.me)
-            && !self.durable.rebuilding
+        config.voters.contains(&self.me)
+            && !self.persistent.rebuilding
             && !self.fenced
-            && matches!(self.local, Local::Standing { .. } | Local::Following { .. })
-            && !self.cutting
+            && matches!(self.local, LocalState::Detached { .. } | LocalState::Following { .. })
+            && !self.detaching
     }
 
     /// Returns whether the newest known configuration permits this instance to be primary. An
     /// instance that is not permitted still sends pre-votes, because its configuration, like that
     /// of any voter, may be out of date.
-    pub(super) fn permitted(&self) -> bool {
-        self.basis().is_some_and(|c| self.permitted_by(c))
+    pub(super) fn may_be_primary(&self) -> bool {
+        self.latest_configuration().is_some_and(|config| self.may_be_primary_under(config))
     }
 
     /// Returns whether `config` permits this instance to be primary. The operator's bar takes
     /// precedence, because the configuration can lag behind it. If `may_be_primary` is empty, no
     /// primary exists to change it, so the desired configuration alone decides.
-    pub(super) fn permitted_by(&self, c: &Configuration<I>) -> bool {
-        let agreed = if c.may_be_primary.is_empty() {
-            let wish = self.wish.as_ref();
-            wish.is_some_and(|w| w.may_be_primary.contains(&self.me))
+    pub(super) fn may_be_primary_under(&self, config: &Configuration<I>) -> bool {
+        let listed = if config.may_be_primary.is_empty() {
+            let desired = self.desired.as_ref();
+            desired.is_some_and(|desired| desired.may_be_primary.contains(&self.me))
         } else {
-            c.may_be_primary.contains(&self.me)
+            config.may_be_primary.contains(&self.me)
         };
-        self.errs(Mistake::PolicyIgnored) || agreed && !self.barred(&self.me)
+        self.has_mutation(Mutation::PolicyIgnored) || listed && !self.is_barred(&self.me)
     }
 
     /// Returns whether the operator is known to have barred `id` from becoming primary. Once a
     /// majority knows of the bar, that instance cannot be elected.
-    pub(super) fn barred(&self, who: &I) -> bool {
-        let wish = self.wish.as_ref();
-        wish.is_some_and(|w| w.barred.contains(who)) && !self.errs(Mistake::PolicyIgnored)
+    pub(super) fn is_barred(&self, id: &I) -> bool {
+        let desired = self.desired.as_ref();
+        desired.is_some_and(|desired| desired.barred.contains(id)) && !self.has_mutation(Mutation::PolicyIgnored)
     }
 
     pub(super) fn tick_candidate(&mut self, now: Millis) {
-        if self.errs(Mistake::ResumedTerm) && self.resume(now) {
+        if self.has_mutation(Mutation::ResumedTerm) && self.resume_term(now) {
             return;
         }
-        let silent = self.silent(now);
+        let silent = self.is_primary_silent(now);
         if !silent {
-            self.suspected = None;
+            self.suspicion = None;
             // The first candidate sends its pre-vote shortly before the timeout, so that it has the
             // responses when the timeout expires. Between regions, this round trip takes as long as
             // any other step of an election.
-            let first = self
-                .durable
+            let is_first_candidate = self
+                .persistent
                 .configuration
                 .as_ref()
-                .is_some_and(|c| c.voters.len() > 1 && self.rank(c) == 0);
-            if !first || !self.silent(now + self.timing.early) {
+                .is_some_and(|config| config.voters.len() > 1 && self.rank(config) == 0);
+            if !is_first_candidate || !self.is_primary_silent(now + self.timing.pre_vote_lead) {
                 return;
             }
         }
-        if self.durable.configuration.is_none() {
+        if self.persistent.configuration.is_none() {
             return;
         }
         if silent {
-            self.suspect(now, false);
+            self.suspect_primary(now, false);
         }
-        if !self.eligible() {
+        if !self.can_run_for_election() {
             if matches!(self.role, Role::PreVoting { .. }) {
                 self.role = Role::Voter;
             }
             return;
         }
-        self.elect_if_supported(now);
+        self.run_if_pre_vote_won(now);
         match &self.role {
             Role::Voter => {
-                let due = self.suspected.is_none_or(|(at, delay)| now >= at + delay);
-                if due && !self.stands_back() {
-                    self.pre_vote(now);
+                let due = self.suspicion.is_none_or(|(suspected_at, delay)| now >= suspected_at + delay);
+                if due && !self.check_holdoff() {
+                    self.start_pre_vote(now);
                 }
             }
-            Role::PreVoting { since, asked, .. } => {
-                if now >= since + self.timing.round {
-                    self.tell(Story::Stuck(
+            Role::PreVoting { started_at, requested_at, .. } => {
+                if now >= started_at + self.timing.round_timeout {
+                    self.report(FailoverMilestone::Blocked(
                         "no majority of voters confirmed that the primary is unreachable",
                     ));
                     self.retry_later(now);
                     // A sole candidate cannot obstruct another, so it retries immediately and is
                     // elected as soon as the network recovers.
-                    if self.basis().is_some_and(|c| self.only(c)) {
-                        self.suspected = Some((now, 0));
+                    if self.latest_configuration().is_some_and(|config| self.is_sole_candidate(config)) {
+                        self.suspicion = Some((now, 0));
                     }
-                } else if now >= asked + self.timing.retry {
-                    self.ask_pre_votes(now);
+                } else if now >= requested_at + self.timing.retry_interval {
+                    self.request_pre_votes(now);
                 }
             }
             _ => {}
@@ -171,114 +171,114 @@ impl<I: Id> Node<I> {
 
     /// Resumes the previous term without an election, which a restarted primary must never do. Used
     /// only by a mutation test.
-    pub(super) fn resume(&mut self, now: Millis) -> bool {
-        let Some(c) = self.durable.configuration.clone() else {
+    pub(super) fn resume_term(&mut self, now: Millis) -> bool {
+        let Some(config) = self.persistent.configuration.clone() else {
             return false;
         };
-        let mine = c.primary == self.me
-            && self.durable.promised == c.term
-            && matches!(self.local, Local::Standing { .. })
-            && !self.cutting;
-        if mine {
-            self.effects.push(Effect::Enforce(c.sync.clone()));
+        let can_resume = config.primary == self.me
+            && self.persistent.promised == config.term
+            && matches!(self.local, LocalState::Detached { .. })
+            && !self.detaching;
+        if can_resume {
+            self.effects.push(Effect::EnforceQuorum(config.sync.clone()));
             self.role = Role::Electing(Box::new(Election {
-                term: c.term,
+                term: config.term,
                 votes: BTreeMap::new(),
-                phase: Phase::Accepting {
-                    accepted: c.voters.clone(),
-                    configuration: c,
+                phase: ElectionPhase::Accepting {
+                    accepted: config.voters.clone(),
+                    configuration: config,
                     enforced: false,
-                    sent: now,
+                    sent_at: now,
                 },
-                since: now,
-                asked: now,
-                farewell: None,
-                accept_loss: false,
+                phase_started_at: now,
+                requested_at: now,
+                step_down_term: None,
+                accept_data_loss: false,
             }));
         }
-        mine
+        can_resume
     }
 
     /// Returns to the voter role and schedules another attempt. The delay is random so that two
     /// candidates do not keep preempting each other.
     pub(super) fn retry_later(&mut self, now: Millis) {
         self.role = Role::Voter;
-        let delay = self.timing.stagger + self.random_below(self.spread());
-        self.suspected = Some((now, delay));
+        let delay = self.timing.candidate_stagger + self.random_below(self.max_retry_jitter());
+        self.suspicion = Some((now, delay));
     }
 
-    pub(super) fn pre_vote(&mut self, now: Millis) {
+    pub(super) fn start_pre_vote(&mut self, now: Millis) {
         let term = self.next_term();
         self.role = Role::PreVoting {
             term,
             granted: BTreeSet::from([self.me.clone()]),
-            since: now,
-            asked: now,
+            started_at: now,
+            requested_at: now,
         };
         // The pre-vote is unnecessary if the primary has announced that it is down.
-        let announced = self.farewell.as_ref().map(|(t, _)| *t) == Some(self.durable.at().0);
-        if self.permitted() && (announced || self.basis().is_some_and(|b| b.voters.len() == 1)) {
-            return self.elect(now, term);
+        let announced = self.step_down_notice.as_ref().map(|(t, _)| *t) == Some(self.persistent.term_version().0);
+        if self.may_be_primary() && (announced || self.latest_configuration().is_some_and(|config| config.voters.len() == 1)) {
+            return self.run_for_election(now, term);
         }
-        self.ask_pre_votes(now);
+        self.request_pre_votes(now);
     }
 
-    pub(super) fn ask_pre_votes(&mut self, now: Millis) {
+    pub(super) fn request_pre_votes(&mut self, now: Millis) {
         let Role::PreVoting {
             term,
             granted,
-            asked,
+            requested_at,
             ..
         } = &mut self.role
         else {
             return;
         };
-        *asked = now;
+        *requested_at = now;
         let (term, granted) = (*term, granted.clone());
-        let voters = self.basis().map(|b| b.voters.clone()).unwrap_or_default();
+        let voters = self.latest_configuration().map(|config| config.voters.clone()).unwrap_or_default();
         for voter in voters.difference(&granted) {
             self.send(voter, Message::PreVote { term });
         }
     }
 
-    pub(super) fn on_pre_voted(
+    pub(super) fn on_pre_vote_response(
         &mut self,
         now: Millis,
         from: I,
-        asked: Term,
-        yes: bool,
+        requested_term: Term,
+        is_granted: bool,
         promised: Term,
         configuration: Option<&Configuration<I>>,
     ) {
-        self.note_term(promised);
-        if let Some(c) = configuration {
-            self.note_configuration(c);
+        self.observe_term(promised);
+        if let Some(config) = configuration {
+            self.observe_configuration(config);
         }
         let Role::PreVoting { term, granted, .. } = &mut self.role else {
             return;
         };
-        if *term != asked {
+        if *term != requested_term {
             return;
         }
-        if yes {
+        if is_granted {
             granted.insert(from);
         } else if promised >= *term {
             // The voter has already promised this term, but might grant a higher one.
-            return self.pre_vote(now);
+            return self.start_pre_vote(now);
         }
-        self.elect_if_supported(now);
+        self.run_if_pre_vote_won(now);
     }
 
     /// Starts the election once a majority has granted the pre-vote and this instance itself
     /// considers the primary down.
-    fn elect_if_supported(&mut self, now: Millis) {
+    fn run_if_pre_vote_won(&mut self, now: Millis) {
         if let Role::PreVoting { term, granted, .. } = &self.role
-            && self.silent(now)
-            && self.permitted()
-            && self.basis().is_some_and(|b| b.majority(granted))
+            && self.is_primary_silent(now)
+            && self.may_be_primary()
+            && self.latest_configuration().is_some_and(|config| config.is_majority(granted))
         {
             let term = *term;
-            self.elect(now, term);
+            self.run_for_election(now, term);
         }
     }
 }

@@ -13,18 +13,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::message::{Message, Streaming};
+use super::message::{Message, StandbyProgress};
 use super::node::Node;
-use super::planted::Mistake;
-use super::role::{Change, Role, Stage};
-use super::types::{Configuration, Id, Lsn, Millis, Rule, Term};
+use super::planted::Mutation;
+use super::role::{Reconfiguration, Role, ReconfigurationStage};
+use super::types::{Configuration, VoterId, Lsn, Millis, SyncQuorum, Term};
 
-impl<I: Id> Node<I> {
-    pub(super) fn on_standbys(
+impl<I: VoterId> Node<I> {
+    pub(super) fn on_replication_status(
         &mut self,
         now: Millis,
         position: Lsn,
-        streaming: BTreeMap<I, Streaming>,
+        streaming: BTreeMap<I, StandbyProgress>,
     ) {
         if let Role::Primary(primary) = &mut self.role {
             primary.position = primary.position.max(position);
@@ -33,167 +33,167 @@ impl<I: Id> Node<I> {
         }
     }
 
-    pub(super) fn on_enforced(&mut self, now: Millis, rule: &Rule<I>, position: Lsn) {
+    pub(super) fn on_quorum_enforced(&mut self, now: Millis, quorum: &SyncQuorum<I>, position: Lsn) {
         if let Role::Primary(primary) = &mut self.role {
             primary.position = primary.position.max(position);
-            if let Some(change) = &mut primary.change
-                && matches!(&change.stage, Stage::Joint(joint) if joint == rule)
+            if let Some(change) = &mut primary.reconfiguration
+                && matches!(&change.stage, ReconfigurationStage::EnforcingJoint(joint) if joint == quorum)
             {
-                change.stage = Stage::Flushing(position);
-                change.since = now;
+                change.stage = ReconfigurationStage::Flushing(position);
+                change.started_at = now;
             }
             self.tick_primary(now);
         } else {
-            self.election_enforced(now, rule);
+            self.on_proposed_quorum_enforced(now, quorum);
         }
     }
 
-    pub(super) fn tick_change(&mut self, now: Millis) {
+    pub(super) fn tick_reconfiguration(&mut self, now: Millis) {
         let Role::Primary(primary) = &self.role else {
             return;
         };
-        if primary.renewal.is_some() || primary.handing.is_some() || self.cutting {
+        if primary.renewal.is_some() || primary.switchover.is_some() || self.detaching {
             return;
         }
-        let Some(change) = &primary.change else {
-            if let Some(to) = primary.due_change(
+        let Some(change) = &primary.reconfiguration else {
+            if let Some(target) = primary.next_configuration(
                 now,
                 &self.me,
-                self.wish.as_ref(),
+                self.desired.as_ref(),
                 &self.timing,
-                self.errs(Mistake::UninformedMembers),
+                self.has_mutation(Mutation::UninformedMembers),
             ) {
-                self.begin_change(now, to);
+                self.begin_reconfiguration(now, target);
             }
             return;
         };
         match &change.stage {
-            Stage::Joint(_) => {}
-            Stage::Flushing(position) => {
-                let flushed = |m: &I| {
+            ReconfigurationStage::EnforcingJoint(_) => {}
+            ReconfigurationStage::Flushing(position) => {
+                let has_flushed = |member: &I| {
                     primary
                         .streaming
-                        .get(m)
-                        .is_some_and(|s| s.flushed >= *position)
+                        .get(member)
+                        .is_some_and(|s| s.flush_lsn >= *position)
                 };
-                if change.to.sync.members.iter().all(flushed) || self.errs(Mistake::NotFlushed) {
-                    self.propose_change(now);
-                } else if now >= change.since + self.timing.round {
+                if change.target.sync.members.iter().all(has_flushed) || self.has_mutation(Mutation::NotFlushed) {
+                    self.propose_reconfiguration(now);
+                } else if now >= change.started_at + self.timing.round_timeout {
                     // The change has not been proposed yet, and an unavailable member must not
                     // block commits under the joint quorum.
-                    self.drop_unsent_change();
+                    self.cancel_unproposed_reconfiguration();
                 }
             }
-            Stage::Accepting { asked, .. } => {
-                if self.errs(Mistake::ChangeWithdrawn) && now >= change.since + self.timing.round {
-                    self.withdraw();
-                } else if now >= asked + self.timing.retry {
-                    self.ask_change(now);
+            ReconfigurationStage::Accepting { requested_at, .. } => {
+                if self.has_mutation(Mutation::ChangeWithdrawn) && now >= change.started_at + self.timing.round_timeout {
+                    self.withdraw_reconfiguration();
+                } else if now >= requested_at + self.timing.retry_interval {
+                    self.request_reconfiguration(now);
                 }
             }
         }
     }
 
-    fn begin_change(&mut self, now: Millis, to: Configuration<I>) {
-        let old = match &self.role {
+    fn begin_reconfiguration(&mut self, now: Millis, target: Configuration<I>) {
+        let old_quorum = match &self.role {
             Role::Primary(primary) => primary.committed.sync.clone(),
             _ => return,
         };
-        if old == to.sync {
+        if old_quorum == target.sync {
             let Role::Primary(primary) = &mut self.role else {
                 return;
             };
-            primary.change = Some(Change {
-                to,
-                stage: Stage::Joint(old),
-                since: now,
+            primary.reconfiguration = Some(Reconfiguration {
+                target,
+                stage: ReconfigurationStage::EnforcingJoint(old_quorum),
+                started_at: now,
             });
-            return self.propose_change(now);
+            return self.propose_reconfiguration(now);
         }
-        let joint = if self.errs(Mistake::NewRuleEarly) {
-            to.sync.clone()
+        let joint = if self.has_mutation(Mutation::NewRuleEarly) {
+            target.sync.clone()
         } else {
-            old.joint(&to.sync)
+            old_quorum.joint_with(&target.sync)
         };
         let Role::Primary(primary) = &mut self.role else {
             return;
         };
-        primary.change = Some(Change {
-            to,
-            stage: Stage::Joint(joint.clone()),
-            since: now,
+        primary.reconfiguration = Some(Reconfiguration {
+            target,
+            stage: ReconfigurationStage::EnforcingJoint(joint.clone()),
+            started_at: now,
         });
-        primary.rule = joint.clone();
+        primary.requested_quorum = joint.clone();
         // Emitted even if this quorum is already enforced, because the completion reports a WAL
         // position at which it certainly was.
-        self.effects.push(super::Effect::Enforce(joint));
+        self.effects.push(super::Effect::EnforceQuorum(joint));
     }
 
     /// Cancels the reconfiguration unless it has already been proposed to the voters.
-    pub(super) fn drop_unsent_change(&mut self) {
+    pub(super) fn cancel_unproposed_reconfiguration(&mut self) {
         let Role::Primary(primary) = &mut self.role else {
             return;
         };
-        let unsent = primary
-            .change
+        let unproposed = primary
+            .reconfiguration
             .as_ref()
-            .is_some_and(|c| !matches!(c.stage, Stage::Accepting { .. }));
-        if unsent {
-            primary.change = None;
-            let rule = primary.committed.sync.clone();
-            self.enforce(&rule);
+            .is_some_and(|c| !matches!(c.stage, ReconfigurationStage::Accepting { .. }));
+        if unproposed {
+            primary.reconfiguration = None;
+            let quorum = primary.committed.sync.clone();
+            self.enforce_quorum(&quorum);
         }
     }
 
     /// Withdraws a proposed change, which the protocol forbids. Used only by a mutation test.
-    fn withdraw(&mut self) {
+    fn withdraw_reconfiguration(&mut self) {
         if let Role::Primary(primary) = &mut self.role {
-            primary.change = None;
-            let rule = primary.committed.sync.clone();
-            self.enforce(&rule);
+            primary.reconfiguration = None;
+            let quorum = primary.committed.sync.clone();
+            self.enforce_quorum(&quorum);
         }
     }
 
-    fn propose_change(&mut self, now: Millis) {
+    fn propose_reconfiguration(&mut self, now: Millis) {
         let me = self.me.clone();
         let Role::Primary(primary) = &mut self.role else {
             return;
         };
-        let Some(change) = &mut primary.change else {
+        let Some(change) = &mut primary.reconfiguration else {
             return;
         };
-        change.stage = Stage::Accepting {
+        change.stage = ReconfigurationStage::Accepting {
             accepted: BTreeSet::from([me]),
-            asked: now,
+            requested_at: now,
         };
-        let to = change.to.clone();
-        self.note_configuration(&to);
-        self.durable.configuration = Some(to);
+        let target = change.target.clone();
+        self.observe_configuration(&target);
+        self.persistent.configuration = Some(target);
         self.persist();
-        self.ask_change(now);
-        self.settle_change(now);
+        self.request_reconfiguration(now);
+        self.try_commit_reconfiguration(now);
     }
 
-    fn ask_change(&mut self, now: Millis) {
-        let history = self.durable.history.clone();
+    fn request_reconfiguration(&mut self, now: Millis) {
+        let history = self.persistent.history.clone();
         let Role::Primary(primary) = &mut self.role else {
             return;
         };
-        let old = primary.committed.voters.clone();
-        let Some(change) = &mut primary.change else {
+        let old_voters = primary.committed.voters.clone();
+        let Some(change) = &mut primary.reconfiguration else {
             return;
         };
-        let Stage::Accepting { accepted, asked } = &mut change.stage else {
+        let ReconfigurationStage::Accepting { accepted, requested_at } = &mut change.stage else {
             return;
         };
-        *asked = now;
-        let missing: Vec<I> = old
-            .union(&change.to.voters)
+        *requested_at = now;
+        let missing: Vec<I> = old_voters
+            .union(&change.target.voters)
             .filter(|v| !accepted.contains(*v))
             .cloned()
             .collect();
         let message = Message::Accept {
-            configuration: change.to.clone(),
+            configuration: change.target.clone(),
             history,
         };
         for voter in missing {
@@ -201,41 +201,41 @@ impl<I: Id> Node<I> {
         }
     }
 
-    pub(super) fn on_change_accepted(&mut self, now: Millis, from: I, term: Term, version: u64) {
-        if self.renewal_accepted(now, &from, (term, version)) {
+    pub(super) fn on_reconfiguration_accepted(&mut self, now: Millis, from: I, term: Term, version: u64) {
+        if self.on_renewal_accepted(now, &from, (term, version)) {
             return;
         }
         let Role::Primary(primary) = &mut self.role else {
             return;
         };
-        if let Some(change) = &mut primary.change
-            && change.to.at() == (term, version)
-            && let Stage::Accepting { accepted, .. } = &mut change.stage
+        if let Some(change) = &mut primary.reconfiguration
+            && change.target.term_version() == (term, version)
+            && let ReconfigurationStage::Accepting { accepted, .. } = &mut change.stage
         {
             accepted.insert(from);
-            self.settle_change(now);
+            self.try_commit_reconfiguration(now);
         }
     }
 
     /// Commits the change and drops the old quorum once majorities of the old and the new voters
     /// have accepted it.
-    fn settle_change(&mut self, now: Millis) {
+    fn try_commit_reconfiguration(&mut self, now: Millis) {
         let Role::Primary(primary) = &mut self.role else {
             return;
         };
-        let Some(change) = &primary.change else {
+        let Some(change) = &primary.reconfiguration else {
             return;
         };
-        let Stage::Accepting { accepted, .. } = &change.stage else {
+        let ReconfigurationStage::Accepting { accepted, .. } = &change.stage else {
             return;
         };
-        if !primary.committed.majority(accepted) || !change.to.majority(accepted) {
+        if !primary.committed.is_majority(accepted) || !change.target.is_majority(accepted) {
             return;
         }
-        let to = change.to.clone();
-        primary.commit(to.clone());
-        primary.change = None;
-        self.enforce(&to.sync);
+        let target = change.target.clone();
+        primary.commit(target.clone());
+        primary.reconfiguration = None;
+        self.enforce_quorum(&target.sync);
         self.tick_primary(now);
     }
 }

@@ -4,12 +4,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::history::History;
-use super::types::{Configuration, Id, Term};
+use super::history::EraHistory;
+use super::types::{Configuration, VoterId, Term};
 
 /// The state that a voter writes to disk before it responds.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Durable<I: Id> {
+pub struct PersistentState<I: VoterId> {
     /// The highest promised term. The voter rejects votes and configurations for lower terms.
     pub promised: Term,
     /// The candidate to which that term was promised.
@@ -20,26 +20,26 @@ pub struct Durable<I: Id> {
     /// position and does not run for election.
     pub rebuilding: bool,
     /// The newest eras of the local WAL.
-    pub history: History,
+    pub history: EraHistory,
 }
 
-impl<I: Id> Default for Durable<I> {
+impl<I: VoterId> Default for PersistentState<I> {
     fn default() -> Self {
         Self {
             promised: 0,
             coordinator: None,
             configuration: None,
             rebuilding: false,
-            history: History::new(),
+            history: EraHistory::new(),
         }
     }
 }
 
-impl<I: Id> Durable<I> {
+impl<I: VoterId> PersistentState<I> {
     /// Adapts the state for a different volume, such as one restored from a snapshot. The instance
     /// is then a new voter: it has promised nothing, and its WAL may lack acknowledged commits.
     #[must_use]
-    pub fn on_another_disk(self) -> Self {
+    pub fn for_new_volume(self) -> Self {
         Self {
             promised: 0,
             coordinator: None,
@@ -50,9 +50,9 @@ impl<I: Id> Durable<I> {
 
     /// Returns the (term, version) of the accepted configuration, or (0, 0) if there is none.
     #[must_use]
-    pub fn at(&self) -> (Term, u64) {
+    pub fn term_version(&self) -> (Term, u64) {
         self.configuration
             .as_ref()
-            .map_or((0, 0), Configuration::at)
+            .map_or((0, 0), Configuration::term_version)
     }
 }

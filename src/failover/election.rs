@@ -7,59 +7,59 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::history::{Era, History, Relation, held, newest, relation};
-use super::message::{Copy, Message, Story};
-use super::node::{CutReason, Node};
-use super::planted::Mistake;
-use super::role::{Ballot, Election, Phase, Role};
-use super::types::{Configuration, Durability, Id, Millis, Term};
+use super::history::{Era, EraHistory, WalRelation, held_eras, newest_eras, compare_wal};
+use super::message::{WalState, Message, FailoverMilestone};
+use super::node::{DetachReason, Node};
+use super::planted::Mutation;
+use super::role::{ReceivedVote, Election, ElectionPhase, Role};
+use super::types::{Configuration, Durability, VoterId, Millis, Term};
 
 /// The result of counting a sufficient set of votes.
-pub(super) struct ElectionResult<I: Id> {
+pub(super) struct VoteTally<I: VoterId> {
     /// The newest configuration in any vote.
-    pub(super) basis: Configuration<I>,
+    pub(super) base: Configuration<I>,
     /// The voter whose WAL the new primary continues from.
     source: I,
-    copy: Copy,
-    everybody: bool,
+    source_wal: WalState,
+    all_standbys_voted: bool,
 }
 
-impl<I: Id> Node<I> {
+impl<I: VoterId> Node<I> {
     /// Starts an election in `term`. The candidate votes like any other voter: it detaches,
     /// persists its promise, and then counts the vote.
     ///
     /// The other votes are requested immediately, because a round trip between regions takes longer
     /// than a detach. They are counted only after the candidate's own. If the candidate crashes
     /// before that, the other promises go unused.
-    pub(super) fn elect(&mut self, now: Millis, term: Term) {
+    pub(super) fn run_for_election(&mut self, now: Millis, term: Term) {
         self.begin_election(now, term, false);
-        self.ask_votes(now);
+        self.request_votes(now);
     }
 
-    pub(super) fn begin_election(&mut self, now: Millis, term: Term, accept_loss: bool) {
-        let term = term.max(self.durable.promised + 1);
-        self.note_term(term);
-        let farewell = self.farewell.as_ref().map(|(term, _)| *term);
+    pub(super) fn begin_election(&mut self, now: Millis, term: Term, accept_data_loss: bool) {
+        let term = term.max(self.persistent.promised + 1);
+        self.observe_term(term);
+        let step_down_term = self.step_down_notice.as_ref().map(|(term, _)| *term);
         self.role = Role::Electing(Box::new(Election {
             term,
             votes: BTreeMap::new(),
-            phase: Phase::Voting { enough: None },
-            since: now,
-            asked: now,
-            farewell,
-            accept_loss,
+            phase: ElectionPhase::Voting { quorum_reached_at: None },
+            phase_started_at: now,
+            requested_at: now,
+            step_down_term,
+            accept_data_loss,
         }));
-        self.cut(CutReason::Vote {
+        self.detach(DetachReason::Vote {
             term,
             to: self.me.clone(),
         });
     }
 
-    pub(super) fn own_vote(
+    pub(super) fn record_own_vote(
         &mut self,
         now: Millis,
         term: Term,
-        copy: Option<Copy>,
+        wal: Option<WalState>,
         configuration: Option<Configuration<I>>,
     ) {
         let Role::Electing(election) = &mut self.role else {
@@ -70,30 +70,30 @@ impl<I: Id> Node<I> {
         }
         election.votes.insert(
             self.me.clone(),
-            Ballot {
-                copy,
+            ReceivedVote {
+                wal,
                 configuration,
             },
         );
-        if election.accept_loss {
-            return self.propose_alone(now);
+        if election.accept_data_loss {
+            return self.propose_as_sole_voter(now);
         }
         self.count_votes(now);
     }
 
-    pub(super) fn ask_votes(&mut self, now: Millis) {
-        let voters = self.basis().map(|b| b.voters.clone()).unwrap_or_default();
+    pub(super) fn request_votes(&mut self, now: Millis) {
+        let voters = self.latest_configuration().map(|b| b.voters.clone()).unwrap_or_default();
         let Role::Electing(election) = &mut self.role else {
             return;
         };
-        election.asked = now;
+        election.requested_at = now;
         let term = election.term;
-        let ending = self.ending.as_ref().map(|(term, ..)| *term);
-        let farewell = election.farewell.filter(|term| Some(*term) != ending);
+        let stopping_term = self.stopping_primary.as_ref().map(|(term, ..)| *term);
+        let stopped_term = election.step_down_term.filter(|term| Some(*term) != stopping_term);
         let missing: Vec<I> = voters
             .into_iter()
             // A voter that sent no WAL position may have one once its PostgreSQL has recovered.
-            .filter(|v| election.votes.get(v).is_none_or(|b| b.copy.is_none()))
+            .filter(|v| election.votes.get(v).is_none_or(|b| b.wal.is_none()))
             .collect();
         for voter in missing {
             self.send(
@@ -101,8 +101,8 @@ impl<I: Id> Node<I> {
                 Message::RequestVote {
                     term,
                     renewal: None,
-                    farewell,
-                    ending,
+                    stopped_term,
+                    stopping_term,
                 },
             );
         }
@@ -113,28 +113,28 @@ impl<I: Id> Node<I> {
         now: Millis,
         from: I,
         term: Term,
-        copy: Option<Copy>,
+        wal: Option<WalState>,
         configuration: Option<Configuration<I>>,
     ) {
-        if let Some(c) = &configuration {
-            self.note_configuration(c);
+        if let Some(config) = &configuration {
+            self.observe_configuration(config);
         }
         match &mut self.role {
             Role::Electing(election)
-                if election.term == term && matches!(election.phase, Phase::Voting { .. }) =>
+                if election.term == term && matches!(election.phase, ElectionPhase::Voting { .. }) =>
             {
-                let ballot = Ballot {
-                    copy,
+                let vote = ReceivedVote {
+                    wal,
                     configuration,
                 };
-                election.votes.insert(from, ballot);
+                election.votes.insert(from, vote);
                 self.count_votes(now);
             }
             Role::Electing(election)
-                if election.term == term && matches!(election.phase, Phase::Levelling { .. }) =>
+                if election.term == term && matches!(election.phase, ElectionPhase::AwaitingCatchUp { .. }) =>
             {
-                if let (Some(copy), Some(c)) = (copy, configuration) {
-                    self.level_already(now, &from, &copy, &c);
+                if let (Some(wal), Some(config)) = (wal, configuration) {
+                    self.on_late_vote(now, &from, &wal, &config);
                 }
             }
             Role::Primary(_) => self.on_renewal_vote(now, from, term, configuration),
@@ -142,39 +142,39 @@ impl<I: Id> Node<I> {
         }
     }
 
-    pub(super) fn on_refused(&mut self, now: Millis, term: Term, promised: Term) {
-        self.note_term(promised);
+    pub(super) fn on_rejected(&mut self, now: Millis, term: Term, promised: Term) {
+        self.observe_term(promised);
         match &self.role {
             Role::Electing(election) if election.term == term && promised > term => {
-                self.give_up(now, "another election is in progress");
+                self.abort_election(now, "another election is in progress");
             }
             _ => {}
         }
     }
 
     /// Aborts this instance's pre-vote, or its election if that has a term of at most `term`.
-    pub(super) fn give_up_below(&mut self, now: Millis, term: Term) {
+    pub(super) fn abort_election_up_to(&mut self, now: Millis, term: Term) {
         match &self.role {
             Role::Electing(election)
-                if election.term <= term && !self.errs(Mistake::PromotedAfterHigherVote) =>
+                if election.term <= term && !self.has_mutation(Mutation::PromotedAfterHigherVote) =>
             {
-                self.give_up(now, "another election is in progress");
+                self.abort_election(now, "another election is in progress");
             }
             Role::PreVoting { .. } => self.retry_later(now),
             _ => {}
         }
     }
 
-    pub(super) fn give_up(&mut self, now: Millis, why: &'static str) {
+    pub(super) fn abort_election(&mut self, now: Millis, reason: &'static str) {
         if let Role::Electing(election) = &self.role {
             let term = election.term;
-            let promoting = matches!(election.phase, Phase::Promoting { .. });
-            self.tell(Story::Stuck(why));
+            let promoting = matches!(election.phase, ElectionPhase::Promoting { .. });
+            self.report(FailoverMilestone::Blocked(reason));
             self.retry_later(now);
-            self.note_election_in_vain();
+            self.record_failed_election();
             if promoting {
-                self.failure_to_announce = Some(term);
-                self.cut(CutReason::Retreat);
+                self.pending_step_down_notice = Some(term);
+                self.detach(DetachReason::Reset);
             }
         }
     }
@@ -183,59 +183,59 @@ impl<I: Id> Node<I> {
         let Role::Electing(election) = &self.role else {
             return;
         };
-        let over = now >= election.since + self.round();
-        let ask = now >= election.asked + self.timing.retry;
-        if self.durable.promised > election.term && !self.errs(Mistake::PromotedAfterHigherVote) {
-            return self.give_up(now, "another election is in progress");
+        let timed_out = now >= election.phase_started_at + self.round_timeout();
+        let retry_due = now >= election.requested_at + self.timing.retry_interval;
+        if self.persistent.promised > election.term && !self.has_mutation(Mutation::PromotedAfterHigherVote) {
+            return self.abort_election(now, "another election is in progress");
         }
         match &election.phase {
-            Phase::Voting { .. } if over => {
+            ElectionPhase::Voting { .. } if timed_out => {
                 // The candidate may already have enough votes and only be waiting for the remaining
                 // ones.
                 let term = election.term;
                 self.count_votes(now);
                 if let Role::Electing(election) = &self.role
                     && election.term == term
-                    && matches!(election.phase, Phase::Voting { .. })
+                    && matches!(election.phase, ElectionPhase::Voting { .. })
                 {
-                    self.give_up(
+                    self.abort_election(
                         now,
                         "too few instances responded to guarantee that no acknowledged commit is lost",
                     );
                 }
             }
-            Phase::Voting { .. } => {
-                if ask && !election.accept_loss {
-                    self.ask_votes(now);
+            ElectionPhase::Voting { .. } => {
+                if retry_due && !election.accept_data_loss {
+                    self.request_votes(now);
                 }
                 self.count_votes(now);
             }
-            Phase::Catching { .. } if over => {
-                self.give_up(
+            ElectionPhase::FetchingWal { .. } if timed_out => {
+                self.abort_election(
                     now,
                     "timed out catching up with the instance that has the most recent WAL",
                 );
             }
-            Phase::Levelling { .. } if over => self.propose(now),
-            Phase::Levelling { .. } if ask => self.ask_level(now),
-            Phase::Accepting { .. } if over => {
-                let why = if self.is_ending(now) {
+            ElectionPhase::AwaitingCatchUp { .. } if timed_out => self.propose_configuration(now),
+            ElectionPhase::AwaitingCatchUp { .. } if retry_due => self.request_catch_up(now),
+            ElectionPhase::Accepting { .. } if timed_out => {
+                let reason = if self.is_old_primary_stopping(now) {
                     "PostgreSQL processes of the former primary have not exited yet"
                 } else {
                     "no majority of voters accepted this instance as the new primary"
                 };
-                self.give_up(now, why);
+                self.abort_election(now, reason);
             }
-            Phase::Accepting { .. } => {
-                if ask {
-                    self.ask_acceptance(now);
+            ElectionPhase::Accepting { .. } => {
+                if retry_due {
+                    self.request_acceptance(now);
                 }
                 // The promotion may only have been waiting for the old primary to stop.
                 self.try_promote(now);
             }
-            Phase::Promoting { .. } => {
-                let since = election.since;
-                self.tick_promotion(now, since);
+            ElectionPhase::Promoting { .. } => {
+                let started_at = election.phase_started_at;
+                self.tick_promotion(now, started_at);
             }
             _ => {}
         }
@@ -243,43 +243,43 @@ impl<I: Id> Node<I> {
 
     /// Applies rules 2 and 3 to the votes so far. Returns `Ok(None)` if more votes are needed, and
     /// an error if the election is outdated.
-    pub(super) fn outcome(
+    pub(super) fn tally_votes(
         &self,
         election: &Election<I>,
-    ) -> Result<Option<ElectionResult<I>>, &'static str> {
+    ) -> Result<Option<VoteTally<I>>, &'static str> {
         let votes = &election.votes;
-        let Some(basis) = votes
+        let Some(base) = votes
             .values()
             .filter_map(|b| b.configuration.as_ref())
-            .max_by_key(|c| c.at())
+            .max_by_key(|config| config.term_version())
         else {
             return Ok(None);
         };
-        if basis.term >= election.term {
+        if base.term >= election.term {
             return Err(
                 "the election is outdated, because the voters have already accepted a primary for this term or a later one",
             );
         }
-        let heard: BTreeSet<I> = votes.keys().cloned().collect();
-        let half = self.errs(Mistake::HalfIsEnough) && heard.len() * 2 >= basis.voters.len();
-        if !basis.majority(&heard) && !half {
+        let voted: BTreeSet<I> = votes.keys().cloned().collect();
+        let half_suffices = self.has_mutation(Mutation::HalfIsEnough) && voted.len() * 2 >= base.voters.len();
+        if !base.is_majority(&voted) && !half_suffices {
             return Ok(None);
         }
-        let copy = |id: &I| votes.get(id).and_then(|b| b.copy.clone());
-        let primary = copy(&basis.primary);
-        let members: Vec<(&I, Copy)> = basis
+        let wal = |id: &I| votes.get(id).and_then(|b| b.wal.clone());
+        let primary_wal = wal(&base.primary);
+        let members: Vec<(&I, WalState)> = base
             .sync
             .members
             .iter()
-            .filter_map(|m| Some((m, copy(m)?)))
+            .filter_map(|m| Some((m, wal(m)?)))
             .collect();
-        let enough = primary.is_some()
-            || basis
+        let enough = primary_wal.is_some()
+            || base
                 .sync
-                .quorum()
+                .read_quorum()
                 .is_some_and(|quorum| members.len() >= quorum)
-            || (self.errs(Mistake::NoneNeedsToBeHeard)
-                && basis.sync.members.len() < basis.sync.acks);
+            || (self.has_mutation(Mutation::NoneNeedsToBeHeard)
+                && base.sync.members.len() < base.sync.acks);
         if !enough {
             return Ok(None);
         }
@@ -287,31 +287,31 @@ impl<I: Id> Node<I> {
         // voters' positions are not comparable. The latest era takes precedence over the position:
         // a member that has not voted may have received WAL of that era through the old primary,
         // and attribute it to the previous era.
-        let era = |copy: &Copy| held(&copy.history, copy.end).last().map(|era| era.term);
-        let longest = primary
-            .map(|copy| (&basis.primary, copy))
+        let last_era_term = |wal: &WalState| held_eras(&wal.history, wal.end).last().map(|last_era_term| last_era_term.term);
+        let most_recent = primary_wal
+            .map(|wal| (&base.primary, wal))
             .into_iter()
             .chain(members)
             // On a tie, prefer this instance, which then has nothing to fetch.
-            .max_by_key(|(id, copy)| (era(copy), copy.end, **id == self.me));
-        let careless = self.errs(Mistake::NoneNeedsToBeHeard) && longest.is_none();
-        let longest = if careless || self.errs(Mistake::NewestTimelineWins) {
+            .max_by_key(|(id, wal)| (last_era_term(wal), wal.end, **id == self.me));
+        let no_source_required = self.has_mutation(Mutation::NoneNeedsToBeHeard) && most_recent.is_none();
+        let most_recent = if no_source_required || self.has_mutation(Mutation::NewestTimelineWins) {
             votes
                 .iter()
-                .filter_map(|(id, b)| Some((id, b.copy.clone()?)))
-                .max_by_key(|(_, copy)| (copy.history.last().map(|e| e.timeline), copy.end))
+                .filter_map(|(id, b)| Some((id, b.wal.clone()?)))
+                .max_by_key(|(_, wal)| (wal.history.last().map(|e| e.timeline), wal.end))
         } else {
-            longest
+            most_recent
         };
-        let everybody = basis
-            .copies()
-            .filter(|v| **v != basis.primary)
-            .all(|v| heard.contains(v));
-        Ok(longest.map(|(source, copy)| ElectionResult {
-            basis: basis.clone(),
+        let all_standbys_voted = base
+            .data_voters()
+            .filter(|v| **v != base.primary)
+            .all(|v| voted.contains(v));
+        Ok(most_recent.map(|(source, wal)| VoteTally {
+            base: base.clone(),
             source: source.clone(),
-            copy,
-            everybody,
+            source_wal: wal,
+            all_standbys_voted,
         }))
     }
 
@@ -319,37 +319,37 @@ impl<I: Id> Node<I> {
         let Role::Electing(election) = &self.role else {
             return;
         };
-        let Phase::Voting { enough } = election.phase else {
+        let ElectionPhase::Voting { quorum_reached_at } = election.phase else {
             return;
         };
-        if self.cutting || !election.votes.contains_key(&self.me) {
+        if self.detaching || !election.votes.contains_key(&self.me) {
             // Either the candidate has not promised itself the term yet, or the WAL end in its vote
             // is stale. With a stale position, it would fetch WAL that it already has, from an
             // upstream that the detach then disconnects, and would wait until the round times out.
             return;
         }
-        let outcome = match self.outcome(election) {
-            Ok(Some(outcome)) => outcome,
+        let tally = match self.tally_votes(election) {
+            Ok(Some(tally)) => tally,
             Ok(None) => return,
-            Err(why) => return self.give_up(now, why),
+            Err(reason) => return self.abort_election(now, reason),
         };
-        if !self.permitted_by(&outcome.basis) {
-            return self.give_up(
+        if !self.may_be_primary_under(&tally.base) {
+            return self.abort_election(
                 now,
                 "the residency policy does not permit this instance to be the primary",
             );
         }
-        if !outcome.everybody && self.vouched(election, &outcome.basis).is_none() {
-            match enough {
+        if !tally.all_standbys_voted && self.carried_over_members(election, &tally.base).is_none() {
+            match quorum_reached_at {
                 None => {
                     if let Role::Electing(election) = &mut self.role {
-                        election.phase = Phase::Voting { enough: Some(now) };
+                        election.phase = ElectionPhase::Voting { quorum_reached_at: Some(now) };
                     }
                     return;
                 }
                 Some(since)
-                    if now < since + self.gathering(election, &outcome)
-                        && now < election.since + self.round() =>
+                    if now < since + self.vote_grace_period(election, &tally)
+                        && now < election.phase_started_at + self.round_timeout() =>
                 {
                     return;
                 }
@@ -357,30 +357,30 @@ impl<I: Id> Node<I> {
             }
         }
         let term = election.term;
-        self.tell(Story::Fenced { term });
-        let Some(own) = self.own_copy() else {
-            return self.give_up(now, "the data directory of this instance is incomplete");
+        self.report(FailoverMilestone::Fenced { term });
+        let Some(own_wal) = self.own_wal() else {
+            return self.abort_election(now, "the data directory of this instance is incomplete");
         };
-        match relation(&own.history, own.end, &outcome.copy.history) {
-            Relation::Diverged => {
-                self.give_up(now, "the WAL history of this instance has diverged");
+        match compare_wal(&own_wal.history, own_wal.end, &tally.source_wal.history) {
+            WalRelation::Diverged => {
+                self.abort_election(now, "the WAL history of this instance has diverged");
             }
-            Relation::Prefix if own.end >= outcome.copy.end => self.level_others(now),
-            Relation::Prefix => {
-                let ElectionResult { source, copy, .. } = outcome;
-                let history = self.upto(&copy, term);
-                if relation(&own.history, own.end, &history) == Relation::Diverged {
+            WalRelation::Prefix if own_wal.end >= tally.source_wal.end => self.catch_up_voters(now),
+            WalRelation::Prefix => {
+                let VoteTally { source, source_wal, .. } = tally;
+                let history = self.history_with_planned_era(&source_wal, term);
+                if compare_wal(&own_wal.history, own_wal.end, &history) == WalRelation::Diverged {
                     // Adding the planned era would prune the era in which the local WAL ends.
-                    return self.give_up(now, "the WAL history of this instance has diverged");
+                    return self.abort_election(now, "the WAL history of this instance has diverged");
                 }
                 self.enter_phase(
                     now,
-                    Phase::Catching {
+                    ElectionPhase::FetchingWal {
                         source: source.clone(),
-                        end: copy.end,
+                        end: source_wal.end,
                     },
                 );
-                self.follow(&source, &history, own.end);
+                self.follow(&source, &history, own_wal.end);
             }
         }
     }
@@ -397,36 +397,36 @@ impl<I: Id> Node<I> {
     /// holds every commit from before this term. The instances must have followed the *old*
     /// primary: one that still had this instance as its upstream from an earlier term would
     /// reconnect by itself and confirm WAL of an era that it has not recorded.
-    pub(super) fn vouched(
+    pub(super) fn carried_over_members(
         &self,
         election: &Election<I>,
-        basis: &Configuration<I>,
+        base: &Configuration<I>,
     ) -> Option<BTreeSet<I>> {
-        let end = |id: &I| Some(election.votes.get(id)?.copy.as_ref()?.end);
-        let own = end(&self.me)?;
-        let planned = self.planned(election.term);
-        if end(&basis.primary) != Some(own) || basis.durability != Durability::Required {
+        let wal_end_of = |id: &I| Some(election.votes.get(id)?.wal.as_ref()?.end);
+        let own_end = wal_end_of(&self.me)?;
+        let planned = self.planned_history(election.term);
+        if wal_end_of(&base.primary) != Some(own_end) || base.durability != Durability::Required {
             return None;
         }
-        let level = basis
-            .copies()
+        let caught_up_count = base
+            .data_voters()
             .filter(|id| **id != self.me)
-            .filter_map(|id| election.votes.get(id)?.copy.as_ref())
+            .filter_map(|id| election.votes.get(id)?.wal.as_ref())
             // A voter with the same WAL end but different eras does not become a member, so it
             // cannot compensate for a lagging one.
-            .filter(|c| c.end == own && relation(&c.history, c.end, &planned) == Relation::Prefix)
+            .filter(|config| config.end == own_end && compare_wal(&config.history, config.end, &planned) == WalRelation::Prefix)
             .count();
-        let missing: BTreeSet<I> = basis
-            .copies()
+        let missing: BTreeSet<I> = base
+            .data_voters()
             .filter(|id| !election.votes.contains_key(id))
             .cloned()
             .collect();
-        let (term, followers) = &self.followers;
-        let safe = *term == basis.term
+        let (term, followers) = &self.final_followers;
+        let safe = *term == base.term
             && missing.is_subset(followers)
-            && missing.is_subset(&basis.sync.members)
-            && level >= basis.acks(usize::MAX);
-        (safe || self.errs(Mistake::AnybodyIsVouchedFor)).then_some(missing)
+            && missing.is_subset(&base.sync.members)
+            && caught_up_count >= base.required_acks(usize::MAX);
+        (safe || self.has_mutation(Mutation::AnybodyIsVouchedFor)).then_some(missing)
     }
 
     /// Returns how long to wait for additional votes once there are enough.
@@ -436,46 +436,46 @@ impl<I: Id> Node<I> {
     /// candidate therefore waits longer for a standby that can stream immediately, whose vote takes
     /// about the normal grace period to arrive from a distant region. The wait ends before the next
     /// candidate starts its election.
-    fn gathering(&self, election: &Election<I>, outcome: &ElectionResult<I>) -> Millis {
-        let (basis, gather) = (&outcome.basis, self.timing.gather);
-        if election.farewell != Some(basis.term) || basis.durability != Durability::Required {
-            return gather;
+    fn vote_grace_period(&self, election: &Election<I>, tally: &VoteTally<I>) -> Millis {
+        let (base, grace_period) = (&tally.base, self.timing.vote_grace_period);
+        if election.step_down_term != Some(base.term) || base.durability != Durability::Required {
+            return grace_period;
         }
-        let there = basis
-            .copies()
-            .filter(|v| **v != self.me && **v != basis.primary)
-            .filter(|v| election.votes.get(v).is_some_and(|b| b.copy.is_some()))
+        let standby_votes = base
+            .data_voters()
+            .filter(|v| **v != self.me && **v != base.primary)
+            .filter(|v| election.votes.get(v).is_some_and(|b| b.wal.is_some()))
             .count();
-        if there < basis.acks(usize::MAX) {
-            (gather * 4).min(self.timing.stagger.saturating_mul(2))
+        if standby_votes < base.required_acks(usize::MAX) {
+            (grace_period * 4).min(self.timing.candidate_stagger.saturating_mul(2))
         } else {
-            gather
+            grace_period
         }
     }
 
     /// Returns the eras that `wal` holds, followed by a planned era for `term` that starts at its
     /// end.
-    pub(super) fn upto(&self, copy: &Copy, term: Term) -> History {
-        let mut history = held(&copy.history, copy.end).to_vec();
+    pub(super) fn history_with_planned_era(&self, wal: &WalState, term: Term) -> EraHistory {
+        let mut history = held_eras(&wal.history, wal.end).to_vec();
         history.push(Era {
             term,
             timeline: 0,
-            start: copy.end,
+            start: wal.end,
         });
-        newest(history, self.eras_kept)
+        newest_eras(history, self.max_eras)
     }
 
-    pub(super) fn enter_phase(&mut self, now: Millis, phase: Phase<I>) {
+    pub(super) fn enter_phase(&mut self, now: Millis, phase: ElectionPhase<I>) {
         if let Role::Electing(election) = &mut self.role {
             election.phase = phase;
-            election.since = now;
-            election.asked = now;
+            election.phase_started_at = now;
+            election.requested_at = now;
         }
     }
 
-    pub(super) fn own_copy(&self) -> Option<Copy> {
+    pub(super) fn own_wal(&self) -> Option<WalState> {
         match &self.role {
-            Role::Electing(election) => election.votes.get(&self.me)?.copy.clone(),
+            Role::Electing(election) => election.votes.get(&self.me)?.wal.clone(),
             _ => None,
         }
     }

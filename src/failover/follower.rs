@@ -8,33 +8,33 @@
 
 use std::collections::BTreeSet;
 
-use super::history::{History, Relation, held, relation};
+use super::history::{EraHistory, WalRelation, held_eras, compare_wal};
 use super::message::{Effect, Message};
-use super::node::{CutReason, Local, Node, PrimarySeen};
-use super::planted::Mistake;
+use super::node::{DetachReason, LocalState, Node, LastHeartbeat};
+use super::planted::Mutation;
 use super::role::Role;
-use super::types::{Configuration, Id, Lsn, Millis, Term};
+use super::types::{Configuration, VoterId, Lsn, Millis, Term};
 
-impl<I: Id> Node<I> {
+impl<I: VoterId> Node<I> {
     pub(super) fn on_heartbeat(
         &mut self,
         now: Millis,
         from: &I,
         configuration: Configuration<I>,
         seq: u64,
-        history: History,
+        history: EraHistory,
         position: Lsn,
     ) {
         if configuration.primary != *from || *from == self.me {
             return;
         }
-        self.note_configuration(&configuration);
-        let (promised, term) = (self.durable.promised, configuration.term);
-        if term < self.binding_term() && self.binding_term() != promised {
+        self.observe_configuration(&configuration);
+        let (promised, term) = (self.persistent.promised, configuration.term);
+        if term < self.effective_promise() && self.effective_promise() != promised {
             return;
         }
-        let coordinator = self.durable.coordinator.clone();
-        let answer = Message::Heard {
+        let coordinator = self.persistent.coordinator.clone();
+        let ack = Message::HeartbeatAck {
             seq,
             term,
             promised,
@@ -43,27 +43,27 @@ impl<I: Id> Node<I> {
         if term < promised && coordinator.as_ref() != Some(from) {
             // This voter has promised a higher term to another candidate, which the acknowledgment
             // reports.
-            return self.send(from, answer);
+            return self.send(from, ack);
         }
         // A higher promise to this same primary is either a renewal in progress (rule 9) or was
         // requested after this heartbeat was sent. In the second case, the primary has stopped
         // since, and following it now would stream WAL of its next era without recording that era.
-        let renewing = self.renewing == Some(promised) || self.errs(Mistake::EveryPromiseIsRenewal);
+        let renewing = self.renewal_term == Some(promised) || self.has_mutation(Mutation::EveryPromiseIsRenewal);
         if term < promised && !renewing {
             return;
         }
-        if configuration.at() > self.durable.at() {
+        if configuration.term_version() > self.persistent.term_version() {
             // This voter missed an election or a reconfiguration. A heartbeat carries only
             // configurations that a majority has accepted.
-            let missed = (1..term).contains(&self.durable.at().0);
-            let ignored = missed && self.errs(Mistake::MissedElectionIsIgnored);
-            if self.acceptable(&configuration) && !ignored {
-                if self.pledged(&configuration) {
+            let missed = (1..term).contains(&self.persistent.term_version().0);
+            let ignored = missed && self.has_mutation(Mutation::MissedElectionIsIgnored);
+            if self.is_acceptable(&configuration) && !ignored {
+                if self.has_promised(&configuration) {
                     self.accept_configuration(now, configuration, &history);
-                } else if !matches!(&self.cut_reason, Some(CutReason::Accept { configuration: c, .. }) if *c == configuration)
+                } else if !matches!(&self.detach_reason, Some(DetachReason::Accept { configuration: config, .. }) if *config == configuration)
                 {
-                    self.retire_from(term);
-                    self.cut(CutReason::Accept {
+                    self.yield_to_term(term);
+                    self.detach(DetachReason::Accept {
                         configuration,
                         history,
                     });
@@ -74,65 +74,65 @@ impl<I: Id> Node<I> {
         if matches!(self.role, Role::PreVoting { .. }) {
             self.role = Role::Voter;
         }
-        self.note_primary_alive(now);
+        self.record_primary_contact(now);
         // A primary that sends heartbeats has waited for its predecessor to stop. Accepting a
         // proposal is not enough to clear this, because that candidate can fail and another can be
         // elected.
-        self.ending = None;
-        if term < promised && !self.errs(Mistake::FollowsBeforeRenewed) {
+        self.stopping_primary = None;
+        if term < promised && !self.has_mutation(Mutation::FollowsBeforeRenewed) {
             // This voter may have detached for another candidate's election, which relies on that
             // until a majority accepts the renewal. A voter that is still streaming continues, and
             // a detached one waits.
-            return self.send(from, answer);
+            return self.send(from, ack);
         }
-        if term < self.durable.at().0 {
+        if term < self.persistent.term_version().0 {
             // The heartbeat predates a renewal that this voter has accepted, or is a delayed one
             // from an earlier promotion. Its eras must not replace those of the WAL that is being
             // received.
-            return self.send(from, answer);
+            return self.send(from, ack);
         }
         if history.last().is_none_or(|era| era.timeline == 0) {
             // The sender's promotion is in progress and can still fail. See `accept_configuration`.
-            return self.send(from, answer);
+            return self.send(from, ack);
         }
-        self.forget_elections_in_vain();
-        self.primary_seen = Some(PrimarySeen {
+        self.reset_election_backoff();
+        self.last_heartbeat = Some(LastHeartbeat {
             term,
             history: history.clone(),
             position,
         });
         self.try_follow(from, &history);
         // Acknowledge last, because the acknowledgment implies that the era is on disk.
-        self.send(from, answer);
+        self.send(from, ack);
     }
 
     /// Records contact with the primary, and discards all suspicion of its failure along with any
     /// deferred request.
-    pub(super) fn note_primary_alive(&mut self, now: Millis) {
-        self.heard_at = now;
-        self.yields_until = None;
-        self.successor = None;
-        self.known_dead = None;
-        self.farewell = None;
-        self.suspected = None;
-        self.postponed_question = None;
+    pub(super) fn record_primary_contact(&mut self, now: Millis) {
+        self.last_primary_contact = now;
+        self.restart_deferred_until = None;
+        self.holdoff = None;
+        self.dead_primary_term = None;
+        self.step_down_notice = None;
+        self.suspicion = None;
+        self.deferred_request = None;
     }
 
     /// Starts following `primary` if possible, detaching or rebuilding first where necessary.
-    pub(super) fn try_follow(&mut self, primary: &I, history: &History) {
-        if self.role != Role::Voter || self.cutting || *primary == self.me {
+    pub(super) fn try_follow(&mut self, primary: &I, history: &EraHistory) {
+        if self.role != Role::Voter || self.detaching || *primary == self.me {
             return;
         }
         match &self.local {
-            Local::Standing { end } => {
+            LocalState::Detached { end } => {
                 let end = *end;
-                match relation(&self.durable.history, end, history) {
-                    Relation::Prefix => self.follow(primary, history, end),
-                    Relation::Diverged => self.rebuild(),
+                match compare_wal(&self.persistent.history, end, history) {
+                    WalRelation::Prefix => self.follow(primary, history, end),
+                    WalRelation::Diverged => self.start_rebuild(),
                 }
             }
-            Local::Following { upstream, end } if upstream == primary => {
-                if self.durable.history == *history {
+            LocalState::Following { upstream, end } if upstream == primary => {
+                if self.persistent.history == *history {
                     return;
                 }
                 // This standby was already streaming from the primary before its promotion, so the
@@ -142,118 +142,118 @@ impl<I: Id> Node<I> {
                 //
                 // The WAL of the last held era may be a partial record that a detach discards, so
                 // the retained history must include one more held era.
-                let placed =
-                    history.first().is_some_and(|e| e.start == 0) || held(history, *end).len() > 1;
-                let prefix = relation(&self.durable.history, *end, history) == Relation::Prefix;
-                if prefix && placed {
-                    self.durable.history.clone_from(history);
+                let has_anchor_era =
+                    history.first().is_some_and(|e| e.start == 0) || held_eras(history, *end).len() > 1;
+                let is_prefix = compare_wal(&self.persistent.history, *end, history) == WalRelation::Prefix;
+                if is_prefix && has_anchor_era {
+                    self.persistent.history.clone_from(history);
                     self.persist();
                 } else {
-                    self.cut(CutReason::Retreat);
+                    self.detach(DetachReason::Reset);
                 }
             }
-            Local::Following { .. } => self.cut(CutReason::Retreat),
+            LocalState::Following { .. } => self.detach(DetachReason::Reset),
             // The data directory is gone. One that exists but is marked as rebuilding is checked
             // once PostgreSQL has started.
-            Local::Down { .. } if self.durable.rebuilding && self.durable.history.is_empty() => {
-                self.rebuild();
+            LocalState::Down { .. } if self.persistent.rebuilding && self.persistent.history.is_empty() => {
+                self.start_rebuild();
             }
-            Local::Down { .. } | Local::Leading => {}
+            LocalState::Down { .. } | LocalState::Primary => {}
         }
     }
 
-    pub(super) fn on_standby(&mut self, end: Lsn) {
-        if self.local == Local::Leading || self.copying || self.cutting {
+    pub(super) fn on_standby_started(&mut self, end: Lsn) {
+        if self.local == LocalState::Primary || self.rebuild_running || self.detaching {
             return;
         }
         // PostgreSQL starts without an upstream, regardless of any earlier `Follow` effect.
-        self.local = Local::Standing { end };
-        self.mark_unknown_end(Some(end));
-        self.catch_up_again(end);
-        self.try_follow_seen();
+        self.local = LocalState::Detached { end };
+        self.invalidate_unknown_wal(Some(end));
+        self.resume_wal_fetch(end);
+        self.try_follow_known_primary();
     }
 
-    pub(super) fn try_follow_seen(&mut self) {
-        if let Some(c) = &self.durable.configuration
-            && let Some(seen) = &self.primary_seen
-            && seen.term == c.term
-            && seen.term >= self.durable.promised
-            && self.known_dead != Some(c.term)
+    pub(super) fn try_follow_known_primary(&mut self) {
+        if let Some(config) = &self.persistent.configuration
+            && let Some(heartbeat) = &self.last_heartbeat
+            && heartbeat.term == config.term
+            && heartbeat.term >= self.persistent.promised
+            && self.dead_primary_term != Some(config.term)
         {
-            let (primary, history) = (c.primary.clone(), seen.history.clone());
+            let (primary, history) = (config.primary.clone(), heartbeat.history.clone());
             self.try_follow(&primary, &history);
         }
     }
 
-    pub(super) fn on_received(&mut self, from: &I, end: Lsn) {
-        let Local::Following { upstream, end: old } = &mut self.local else {
+    pub(super) fn on_wal_received(&mut self, from: &I, end: Lsn) {
+        let LocalState::Following { upstream, end: received } = &mut self.local else {
             return;
         };
         if upstream != from {
             return;
         }
-        *old = end;
-        if let Some((coordinator, term, target)) = self.levelling.clone()
+        *received = end;
+        if let Some((coordinator, term, target)) = self.catch_up_target.clone()
             && end >= target
         {
-            self.levelling = None;
-            self.send(&coordinator, Message::Levelled { term, end: target });
+            self.catch_up_target = None;
+            self.send(&coordinator, Message::CaughtUp { term, end: target });
         }
         // Once this standby has caught up with a serving primary, its WAL counts in elections again
         // (rule 8).
-        let level = self.primary_seen.as_ref().is_some_and(|s| {
-            self.durable
+        let caught_up = self.last_heartbeat.as_ref().is_some_and(|s| {
+            self.persistent
                 .configuration
                 .as_ref()
-                .is_some_and(|c| c.term == s.term && c.primary == *from)
+                .is_some_and(|config| config.term == s.term && config.primary == *from)
                 && end >= s.position
         });
-        if self.durable.rebuilding && level {
-            self.durable.rebuilding = false;
+        if self.persistent.rebuilding && caught_up {
+            self.persistent.rebuilding = false;
             self.persist();
         }
-        self.levelled_self(from, end);
+        self.finish_wal_fetch(from, end);
     }
 
     /// Resumes fetching missing WAL if the candidate's PostgreSQL restarted during that phase.
-    pub(super) fn catch_up_again(&mut self, end: Lsn) {
+    pub(super) fn resume_wal_fetch(&mut self, end: Lsn) {
         let Role::Electing(election) = &self.role else {
             return;
         };
-        if let Some((source, copy)) = election.catching() {
-            let (source, history) = (source.clone(), self.upto(copy, election.term));
+        if let Some((source, wal)) = election.wal_source() {
+            let (source, history) = (source.clone(), self.history_with_planned_era(wal, election.term));
             self.follow(&source, &history, end);
         }
     }
 
     /// Handles a candidate's request to catch up with it before it proposes the new configuration.
-    pub(super) fn on_level(&mut self, from: I, term: Term, history: &History, end: Lsn) {
-        let promised = self.durable.promised == term
-            && self.durable.coordinator.as_ref() == Some(&from)
-            && !self.cutting
+    pub(super) fn on_catch_up(&mut self, from: I, term: Term, history: &EraHistory, end: Lsn) {
+        let promised = self.persistent.promised == term
+            && self.persistent.coordinator.as_ref() == Some(&from)
+            && !self.detaching
             && matches!(self.role, Role::Voter | Role::PreVoting { .. });
-        if !promised || self.durable.rebuilding {
+        if !promised || self.persistent.rebuilding {
             return;
         }
         // The candidate that holds this voter's promise is making progress. A competing candidacy
         // would make its round fail.
         self.role = Role::Voter;
         match &self.local {
-            Local::Standing { end: own } if *own == end => {
-                self.send(&from, Message::Levelled { term, end });
+            LocalState::Detached { end: own_end } if *own_end == end => {
+                self.send(&from, Message::CaughtUp { term, end });
             }
-            Local::Standing { end: own } => {
-                let own = *own;
-                if own < end && relation(&self.durable.history, own, history) == Relation::Prefix {
-                    self.follow(&from, history, own);
-                    self.levelling = Some((from, term, end));
+            LocalState::Detached { end: own_end } => {
+                let own_end = *own_end;
+                if own_end < end && compare_wal(&self.persistent.history, own_end, history) == WalRelation::Prefix {
+                    self.follow(&from, history, own_end);
+                    self.catch_up_target = Some((from, term, end));
                 }
             }
-            Local::Following { upstream, end: own } if *upstream == from => {
-                if *own >= end {
-                    self.send(&from, Message::Levelled { term, end });
+            LocalState::Following { upstream, end: own_end } if *upstream == from => {
+                if *own_end >= end {
+                    self.send(&from, Message::CaughtUp { term, end });
                 } else {
-                    self.levelling = Some((from, term, end));
+                    self.catch_up_target = Some((from, term, end));
                 }
             }
             _ => {}
@@ -265,87 +265,87 @@ impl<I: Id> Node<I> {
     /// Marks this instance as rebuilding, and starts the rebuild if a primary is known. The
     /// instance then votes without a WAL position. The mark is persisted before the data directory
     /// is modified.
-    pub(super) fn rebuild(&mut self) {
-        if self.role != Role::Voter || self.copying {
+    pub(super) fn start_rebuild(&mut self) {
+        if self.role != Role::Voter || self.rebuild_running {
             return;
         }
-        if !self.durable.rebuilding {
-            self.durable.rebuilding = true;
+        if !self.persistent.rebuilding {
+            self.persistent.rebuilding = true;
             self.persist();
         }
-        let from = self.durable.configuration.as_ref().map(|c| {
-            let seen = self.primary_seen.as_ref().filter(|s| s.term == c.term);
-            (c.primary.clone(), seen.map(|s| s.history.clone()))
+        let from = self.persistent.configuration.as_ref().map(|config| {
+            let last_heartbeat = self.last_heartbeat.as_ref().filter(|s| s.term == config.term);
+            (config.primary.clone(), last_heartbeat.map(|s| s.history.clone()))
         });
         if let Some((from, Some(history))) = from
             && from != self.me
         {
-            self.local = Local::Down { end: None };
-            self.levelling = None;
-            self.copying = true;
+            self.local = LocalState::Down { end: None };
+            self.catch_up_target = None;
+            self.rebuild_running = true;
             self.effects.push(Effect::Rebuild { from, history });
         }
     }
 
-    pub(super) fn on_rebuilt(&mut self, history: History) {
-        self.copying = false;
-        self.durable.rebuilding = true;
-        self.durable.history = history;
+    pub(super) fn on_rebuilt(&mut self, history: EraHistory) {
+        self.rebuild_running = false;
+        self.persistent.rebuilding = true;
+        self.persistent.history = history;
         self.persist();
-        self.local = Local::Down { end: None };
+        self.local = LocalState::Down { end: None };
         // Only a heartbeat that arrives after the rebuild can show that this standby has caught up.
-        self.primary_seen = None;
+        self.last_heartbeat = None;
     }
 
-    pub(super) fn on_lost(&mut self, now: Millis, wiped: bool) {
+    pub(super) fn on_postgres_lost(&mut self, now: Millis, wiped: bool) {
         match &self.role {
             Role::Primary(_) => self.step_down(now, "PostgreSQL stopped on this instance", true),
-            Role::Electing(_) => self.give_up(now, "PostgreSQL stopped on this instance"),
+            Role::Electing(_) => self.abort_election(now, "PostgreSQL stopped on this instance"),
             Role::Voter | Role::PreVoting { .. } => {}
         }
-        self.local = Local::Down { end: None };
-        self.levelling = None;
-        self.copying = false;
+        self.local = LocalState::Down { end: None };
+        self.catch_up_target = None;
+        self.rebuild_running = false;
         if wiped {
             self.role = Role::Voter;
-            if !self.durable.rebuilding || !self.durable.history.is_empty() {
-                self.durable.rebuilding = true;
-                self.durable.history.clear();
+            if !self.persistent.rebuilding || !self.persistent.history.is_empty() {
+                self.persistent.rebuilding = true;
+                self.persistent.history.clear();
                 self.persist();
             }
-            self.try_copy_anew();
+            self.try_reclone();
         }
     }
 
-    pub(super) fn try_copy_anew(&mut self) {
-        let known = self.primary_seen.as_ref().map(|s| s.term) == Some(self.durable.at().0);
-        if known && self.known_dead.is_none() {
-            self.rebuild();
+    pub(super) fn try_reclone(&mut self) {
+        let primary_known = self.last_heartbeat.as_ref().map(|s| s.term) == Some(self.persistent.term_version().0);
+        if primary_known && self.dead_primary_term.is_none() {
+            self.start_rebuild();
         }
     }
 
     // --- Direct failure detection
 
-    pub(super) fn on_dead(&mut self, now: Millis, peer: &I) {
-        self.ending.take_if(|(_, primary, _)| primary == peer);
-        self.note_successor_dead(peer);
-        let Some(c) = &self.durable.configuration else {
+    pub(super) fn on_peer_down(&mut self, now: Millis, peer: &I) {
+        self.stopping_primary.take_if(|(_, primary, _)| primary == peer);
+        self.cancel_holdoff_for(peer);
+        let Some(config) = &self.persistent.configuration else {
             return;
         };
-        if c.primary == *peer && self.known_dead != Some(c.term) {
-            self.known_dead = Some(c.term);
-            self.suspect(now, true);
+        if config.primary == *peer && self.dead_primary_term != Some(config.term) {
+            self.dead_primary_term = Some(config.term);
+            self.suspect_primary(now, true);
         }
     }
 
-    pub(super) fn on_ending(&mut self, now: Millis, from: &I, term: Term) {
-        if self.known_dead != Some(term) && self.is_primary(from, term) {
-            self.ending = Some((term, from.clone(), now));
-            self.note_primary_ends(now, term, None);
+    pub(super) fn on_stopping(&mut self, now: Millis, from: &I, term: Term) {
+        if self.dead_primary_term != Some(term) && self.is_primary_of_term(from, term) {
+            self.stopping_primary = Some((term, from.clone(), now));
+            self.record_step_down_notice(now, term, None);
         }
     }
 
-    pub(super) fn on_farewell(
+    pub(super) fn on_stepped_down(
         &mut self,
         now: Millis,
         from: &I,
@@ -353,35 +353,35 @@ impl<I: Id> Node<I> {
         successor: Option<I>,
         followers: BTreeSet<I>,
     ) {
-        let from_primary = self.is_primary(from, term);
+        let from_primary = self.is_primary_of_term(from, term);
         if from_primary {
-            self.followers = (term, followers);
+            self.final_followers = (term, followers);
         }
         // If the primary sent `Stopping` first, the failover is already in progress.
-        let known = self.ending.take_if(|(ending, _, _)| *ending == term);
-        if known.is_none() && from_primary {
-            self.note_primary_ends(now, term, successor);
+        let stopping = self.stopping_primary.take_if(|(stopping_term, _, _)| *stopping_term == term);
+        if stopping.is_none() && from_primary {
+            self.record_step_down_notice(now, term, successor);
         }
     }
 
     /// Returns whether a primary that announced that it is stopping may still have running
     /// processes. After the detection timeout, its lease has expired even without a step-down
     /// notice, because it has not renewed the lease since.
-    pub(super) fn is_ending(&self, now: Millis) -> bool {
-        let ending = self.ending.as_ref();
-        ending.is_some_and(|(_, _, since)| now < since + self.timing.detection)
+    pub(super) fn is_old_primary_stopping(&self, now: Millis) -> bool {
+        let stopping = self.stopping_primary.as_ref();
+        stopping.is_some_and(|(_, _, since)| now < since + self.timing.detection_timeout)
     }
 
     /// Returns whether `from` is the primary of `term` in the accepted configuration.
-    fn is_primary(&self, from: &I, term: Term) -> bool {
-        let configuration = self.durable.configuration.as_ref();
-        configuration.is_some_and(|c| c.primary == *from && c.term == term)
+    fn is_primary_of_term(&self, from: &I, term: Term) -> bool {
+        let configuration = self.persistent.configuration.as_ref();
+        configuration.is_some_and(|config| config.primary == *from && config.term == term)
     }
 
-    fn note_primary_ends(&mut self, now: Millis, term: Term, successor: Option<I>) {
-        self.known_dead = Some(term);
-        self.farewell = Some((term, successor));
-        self.suspected = None;
-        self.suspect(now, true);
+    fn record_step_down_notice(&mut self, now: Millis, term: Term, successor: Option<I>) {
+        self.dead_primary_term = Some(term);
+        self.step_down_notice = Some((term, successor));
+        self.suspicion = None;
+        self.suspect_primary(now, true);
     }
 }

@@ -11,7 +11,7 @@ use super::types::{Lsn, Term};
 /// The number of eras that a history retains. The history must fit in a peer message frame, and is
 /// written to disk with every promise. An instance that has missed this many failovers is
 /// re-cloned.
-pub const KEPT: usize = 128;
+pub const MAX_ERAS: usize = 128;
 
 /// The WAL range that the primary of `term` wrote, beginning at `start`. A term has one primary,
 /// which is promoted once, so two histories that contain the same era agree on all WAL before it.
@@ -30,11 +30,11 @@ pub struct Era {
 /// The history is persisted *before* streaming begins, so that an instance never holds WAL without
 /// its era. It can therefore list an era of which nothing has been received yet (see
 /// [`held_eras`]). If the first era does not start at 0, older eras have been pruned.
-pub type History = Vec<Era>;
+pub type EraHistory = Vec<Era>;
 
 /// How an instance's WAL relates to the WAL of a prospective upstream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Relation {
+pub enum WalRelation {
     /// The WAL is a prefix of the upstream's, so the instance can stream the rest.
     Prefix,
     /// The WAL contains records that the upstream lacks, or is too old to compare. The instance
@@ -44,15 +44,15 @@ pub enum Relation {
 
 /// Prunes `history` to its newest `limit` eras.
 #[must_use]
-pub fn newest(mut history: History, most: usize) -> History {
-    history.drain(..history.len().saturating_sub(most));
+pub fn newest_eras(mut history: EraHistory, limit: usize) -> EraHistory {
+    history.drain(..history.len().saturating_sub(limit));
     history
 }
 
 /// Returns the eras from which a WAL that ends at `end` contains records. The result is empty if
 /// the WAL ends before the oldest retained era.
 #[must_use]
-pub fn held(history: &[Era], end: Lsn) -> &[Era] {
+pub fn held_eras(history: &[Era], end: Lsn) -> &[Era] {
     // An era begins with its own first record, so an era that starts at `end` is not held. The
     // initial era is always held.
     let count = history
@@ -71,46 +71,46 @@ pub fn held(history: &[Era], end: Lsn) -> &[Era] {
 /// Either history may have been pruned. They must agree from the first era that both contain.
 /// Without a common era, the WAL counts as diverged.
 #[must_use]
-pub fn relation(mine: &[Era], end: Lsn, theirs: &[Era]) -> Relation {
-    let held = held(mine, end);
+pub fn compare_wal(local: &[Era], end: Lsn, upstream: &[Era]) -> WalRelation {
+    let held = held_eras(local, end);
     let Some(oldest) = held.first() else {
         // No held era is known, so only an empty WAL is certain to be a prefix.
         return if end == 0 {
-            Relation::Prefix
+            WalRelation::Prefix
         } else {
-            Relation::Diverged
+            WalRelation::Diverged
         };
     };
-    let place = |of: &[Era], term: Option<Term>| of.iter().position(|e| Some(e.term) == term);
-    let (here, there) = match place(theirs, Some(oldest.term)) {
-        Some(there) => (0, there),
-        None => match place(held, theirs.first().map(|e| e.term)) {
-            Some(here) => (here, 0),
-            None => return Relation::Diverged,
+    let index_of = |eras: &[Era], term: Option<Term>| eras.iter().position(|e| Some(e.term) == term);
+    let (local_index, upstream_index) = match index_of(upstream, Some(oldest.term)) {
+        Some(upstream_index) => (0, upstream_index),
+        None => match index_of(held, upstream.first().map(|e| e.term)) {
+            Some(local_index) => (local_index, 0),
+            None => return WalRelation::Diverged,
         },
     };
-    let (mut mine, mut theirs) = (held.iter().skip(here), theirs.iter().skip(there));
-    let same = mine.all(|a| {
-        theirs
+    let (mut local, mut upstream) = (held.iter().skip(local_index), upstream.iter().skip(upstream_index));
+    let eras_match = local.all(|a| {
+        upstream
             .next()
             .is_some_and(|b| a.term == b.term && a.start == b.start)
     });
-    let fits = theirs.next().is_none_or(|next| end <= next.start);
-    if same && fits {
-        Relation::Prefix
+    let ends_before_fork = upstream.next().is_none_or(|next| end <= next.start);
+    if eras_match && ends_before_fork {
+        WalRelation::Prefix
     } else {
-        Relation::Diverged
+        WalRelation::Diverged
     }
 }
 
 /// Returns the last era that both histories contain. The two WALs are identical until either leaves
 /// that era.
 #[must_use]
-pub fn shared<'a>(mine: &[Era], theirs: &'a [Era]) -> Option<&'a Era> {
+pub fn last_common_era<'a>(local: &[Era], upstream: &'a [Era]) -> Option<&'a Era> {
     let same = |a: &Era, b: &Era| a.term == b.term && a.start == b.start;
-    theirs
+    upstream
         .iter()
-        .rfind(|b| mine.iter().rev().any(|a| same(a, b)))
+        .rfind(|b| local.iter().rev().any(|a| same(a, b)))
 }
 
 #[cfg(test)]
@@ -127,50 +127,50 @@ mod tests {
     }
 
     #[test]
-    fn copies_are_compared_by_terms_and_not_by_timelines() {
+    fn compares_by_term_instead_of_timeline() {
         let old = [era(1, 0)];
         let next = [era(1, 0), era(3, 100)];
         let other = [era(1, 0), era(2, 100)];
-        assert_eq!(relation(&old, 100, &next), Relation::Prefix);
-        assert_eq!(relation(&old, 101, &next), Relation::Diverged);
+        assert_eq!(compare_wal(&old, 100, &next), WalRelation::Prefix);
+        assert_eq!(compare_wal(&old, 101, &next), WalRelation::Diverged);
         // The era was recorded before any of its WAL was received.
-        assert_eq!(relation(&next, 100, &other), Relation::Prefix);
-        assert_eq!(relation(&next, 101, &other), Relation::Diverged);
-        assert_eq!(relation(&next, 120, &next), Relation::Prefix);
-        assert_eq!(relation(&next, 120, &old), Relation::Diverged);
-        assert_eq!(relation(&[], 0, &next), Relation::Prefix);
-        assert_eq!(relation(&[], 1, &next), Relation::Diverged);
+        assert_eq!(compare_wal(&next, 100, &other), WalRelation::Prefix);
+        assert_eq!(compare_wal(&next, 101, &other), WalRelation::Diverged);
+        assert_eq!(compare_wal(&next, 120, &next), WalRelation::Prefix);
+        assert_eq!(compare_wal(&next, 120, &old), WalRelation::Diverged);
+        assert_eq!(compare_wal(&[], 0, &next), WalRelation::Prefix);
+        assert_eq!(compare_wal(&[], 1, &next), WalRelation::Diverged);
     }
 
     #[test]
-    fn what_is_forgotten_proves_nothing() {
+    fn pruned_eras_do_not_prove_a_prefix() {
         let all = [era(1, 0), era(3, 100), era(4, 200), era(6, 300)];
         // The WAL ends before the oldest era that the upstream, or the instance itself, retains.
-        assert_eq!(relation(&all[..1], 100, &all[1..]), Relation::Diverged);
-        assert_eq!(relation(&all[2..], 200, &all), Relation::Diverged);
-        assert_eq!(held(&all[2..], 200), &[]);
+        assert_eq!(compare_wal(&all[..1], 100, &all[1..]), WalRelation::Diverged);
+        assert_eq!(compare_wal(&all[2..], 200, &all), WalRelation::Diverged);
+        assert_eq!(held_eras(&all[2..], 200), &[]);
         // One era in common is enough.
-        assert_eq!(relation(&all[..2], 150, &all[1..]), Relation::Prefix);
-        assert_eq!(relation(&all[..2], 201, &all[1..]), Relation::Diverged);
-        assert_eq!(relation(&all[2..3], 300, &all[1..]), Relation::Prefix);
+        assert_eq!(compare_wal(&all[..2], 150, &all[1..]), WalRelation::Prefix);
+        assert_eq!(compare_wal(&all[..2], 201, &all[1..]), WalRelation::Diverged);
+        assert_eq!(compare_wal(&all[2..3], 300, &all[1..]), WalRelation::Prefix);
         // The same term with a different start is a different era.
-        assert_eq!(relation(&[era(3, 90)], 95, &all[1..]), Relation::Diverged);
+        assert_eq!(compare_wal(&[era(3, 90)], 95, &all[1..]), WalRelation::Diverged);
     }
 
     #[test]
-    fn a_node_keeps_the_newest_whatever_it_is_given() {
-        use crate::{Durability, Event, Local, Message, Node, Timing};
-        let long: History = (0..KEPT as u64 + 900).map(|n| era(n + 1, n * 10)).collect();
+    fn node_prunes_loaded_and_received_histories() {
+        use crate::{Durability, Event, LocalState, Message, Node, Timing};
+        let long: EraHistory = (0..MAX_ERAS as u64 + 900).map(|n| era(n + 1, n * 10)).collect();
         let end = long.last().unwrap().start + 5;
-        let mut durable = Node::founding(&1u8, Durability::Required);
-        durable.history.clone_from(&long);
-        let mut configuration = durable.configuration.clone().unwrap();
+        let mut persistent = Node::bootstrap_state(&1u8, Durability::Required);
+        persistent.history.clone_from(&long);
+        let mut configuration = persistent.configuration.clone().unwrap();
         configuration.term = long.len() as Term;
-        durable.promised = configuration.term;
-        durable.configuration = Some(configuration.clone());
-        let mut node = Node::new(2, durable, Timing::new(3_000), 0, 1);
-        assert_eq!(node.durable().history, newest(long.clone(), KEPT));
-        let _ = node.step(1, Event::Standby { end });
+        persistent.promised = configuration.term;
+        persistent.configuration = Some(configuration.clone());
+        let mut node = Node::new(2, persistent, Timing::new(3_000), 0, 1);
+        assert_eq!(node.persistent_state().history, newest_eras(long.clone(), MAX_ERAS));
+        let _ = node.step(1, Event::StandbyStarted { end });
         let message = Message::Heartbeat {
             configuration,
             seq: 1,
@@ -178,19 +178,19 @@ mod tests {
             position: end,
         };
         let _ = node.step(2, Event::Message { from: 1, message });
-        assert!(matches!(node.local(), Local::Following { .. }));
-        assert_eq!(node.seen_history(), Some(&newest(long, KEPT)));
-        assert!(!node.durable().rebuilding, "pruning must not trigger a rebuild");
+        assert!(matches!(node.local_state(), LocalState::Following { .. }));
+        assert_eq!(node.primary_history(), Some(&newest_eras(long, MAX_ERAS)));
+        assert!(!node.persistent_state().rebuilding, "pruning must not trigger a rebuild");
     }
 
     /// A tree of WALs that fork at promotions. Each entry holds the index of its parent and the
     /// fork position.
     #[derive(Clone, Debug)]
-    struct Forks(Vec<(usize, Lsn)>);
+    struct ForkTree(Vec<(usize, Lsn)>);
 
-    impl Forks {
+    impl ForkTree {
         /// Returns the history that ends with the era at index `last`.
-        fn history(&self, last: usize) -> History {
+        fn history(&self, last: usize) -> EraHistory {
             let (parent, start) = self.0[last];
             let mut history = if last == 0 {
                 Vec::new()
@@ -202,12 +202,12 @@ mod tests {
         }
     }
 
-    fn forks() -> impl Strategy<Value = Forks> {
-        prop::collection::vec((any::<prop::sample::Index>(), 1..30u64), 0..12).prop_map(|made| {
-            let mut forks = Forks(vec![(0, 0)]);
-            for (parent, further) in made {
+    fn arbitrary_fork_tree() -> impl Strategy<Value = ForkTree> {
+        prop::collection::vec((any::<prop::sample::Index>(), 1..30u64), 0..12).prop_map(|branches| {
+            let mut forks = ForkTree(vec![(0, 0)]);
+            for (parent, offset) in branches {
                 let parent = parent.index(forks.0.len());
-                let start = forks.0[parent].1 + further;
+                let start = forks.0[parent].1 + offset;
                 forks.0.push((parent, start));
             }
             forks
@@ -215,40 +215,40 @@ mod tests {
     }
 
     /// Returns the term that wrote the byte at `lsn`.
-    fn writer(history: &[Era], at: Lsn) -> Option<Term> {
-        history.iter().rev().find(|e| e.start <= at).map(|e| e.term)
+    fn term_at(history: &[Era], lsn: Lsn) -> Option<Term> {
+        history.iter().rev().find(|e| e.start <= lsn).map(|e| e.term)
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(20_000))]
         #[test]
-        fn forgetting_never_makes_a_beginning_of_what_is_none(
-            forks in forks(),
-            one in any::<prop::sample::Index>(), other in any::<prop::sample::Index>(),
+        fn pruning_never_turns_divergence_into_prefix(
+            forks in arbitrary_fork_tree(),
+            local_index in any::<prop::sample::Index>(), upstream_index in any::<prop::sample::Index>(),
             length in 1..120u64, planned in prop::option::of(0..20u64),
-            mine_kept in 1..14usize, their_kept in 1..14usize,
+            local_limit in 1..14usize, upstream_limit in 1..14usize,
         ) {
-            let all = forks.0.len();
-            let theirs = forks.history(other.index(all));
-            let mut mine = forks.history(one.index(all));
+            let fork_count = forks.0.len();
+            let upstream = forks.history(upstream_index.index(fork_count));
+            let mut local = forks.history(local_index.index(fork_count));
             // A WAL can lack the newest eras in its history, and the history can list an era that
             // never began.
-            if let Some(beyond) = planned {
-                mine.push(era(100, length.max(mine.last().map_or(0, |e| e.start)) + beyond));
+            if let Some(offset) = planned {
+                local.push(era(100, length.max(local.last().map_or(0, |e| e.start)) + offset));
             }
-            let truth = (0..length).all(|at| writer(&mine, at) == writer(&theirs, at));
-            let whole = relation(&mine, length, &theirs);
-            prop_assert_eq!(whole == Relation::Prefix, truth);
+            let is_prefix = (0..length).all(|lsn| term_at(&local, lsn) == term_at(&upstream, lsn));
+            let unpruned_result = compare_wal(&local, length, &upstream);
+            prop_assert_eq!(unpruned_result == WalRelation::Prefix, is_prefix);
 
-            let (short, shorter) = (newest(mine.clone(), mine_kept), newest(theirs, their_kept));
-            let kept = relation(&short, length, &shorter);
-            prop_assert!(kept == Relation::Diverged || truth);
+            let (pruned_local, pruned_upstream) = (newest_eras(local.clone(), local_limit), newest_eras(upstream, upstream_limit));
+            let pruned_result = compare_wal(&pruned_local, length, &pruned_upstream);
+            prop_assert!(pruned_result == WalRelation::Diverged || is_prefix);
             // Pruning causes no re-clone as long as both histories retain the last held era.
-            let last = held(&short, length).last();
-            if last.is_some_and(|last| shorter.contains(last)) {
-                prop_assert_eq!(kept, whole);
+            let last = held_eras(&pruned_local, length).last();
+            if last.is_some_and(|last| pruned_upstream.contains(last)) {
+                prop_assert_eq!(pruned_result, unpruned_result);
             }
-            prop_assert!(held(&mine, length).ends_with(held(&short, length)));
+            prop_assert!(held_eras(&local, length).ends_with(held_eras(&pruned_local, length)));
         }
     }
 }

@@ -6,139 +6,139 @@
 
 use std::collections::BTreeSet;
 
-use super::history::{Relation, relation};
-use super::message::{Copy, Message};
-use super::node::{CutReason, Node};
-use super::planted::Mistake;
-use super::role::{Phase, Role};
-use super::types::{Configuration, Id, Lsn, Millis, Term};
+use super::history::{WalRelation, compare_wal};
+use super::message::{WalState, Message};
+use super::node::{DetachReason, Node};
+use super::planted::Mutation;
+use super::role::{ElectionPhase, Role};
+use super::types::{Configuration, VoterId, Lsn, Millis, Term};
 
-impl<I: Id> Node<I> {
+impl<I: VoterId> Node<I> {
     /// Completes the candidate's WAL fetch once it has reached the target. The candidate detaches
     /// and votes again, because the source's WAL may continue in another term, and because only a
     /// detach reveals the true end position.
-    pub(super) fn levelled_self(&mut self, from: &I, received: Lsn) {
+    pub(super) fn finish_wal_fetch(&mut self, from: &I, received: Lsn) {
         let Role::Electing(election) = &mut self.role else {
             return;
         };
-        let Phase::Catching { source, end } = &election.phase else {
+        let ElectionPhase::FetchingWal { source, end } = &election.phase else {
             return;
         };
         if source != from || received < *end {
             return;
         }
-        election.phase = Phase::Voting { enough: Some(0) };
+        election.phase = ElectionPhase::Voting { quorum_reached_at: Some(0) };
         let term = election.term;
         let to = self.me.clone();
-        self.cut(CutReason::Vote { term, to });
+        self.detach(DetachReason::Vote { term, to });
     }
 
     /// Selects the members of the new quorum, and has lagging voters catch up if there are too few.
     /// A member's WAL must have the same eras and the same end as the candidate's. A longer WAL
     /// contains records that the candidate lacks.
-    pub(super) fn level_others(&mut self, now: Millis) {
-        let (Role::Electing(election), Some(own)) = (&self.role, self.own_copy()) else {
+    pub(super) fn catch_up_voters(&mut self, now: Millis) {
+        let (Role::Electing(election), Some(own_wal)) = (&self.role, self.own_wal()) else {
             return;
         };
-        let Some(basis) = self.outcome(election).ok().flatten().map(|o| o.basis) else {
+        let Some(base) = self.tally_votes(election).ok().flatten().map(|o| o.base) else {
             return;
         };
         // Compare against the history that the voters will receive, in which the planned era may
         // have displaced the oldest one.
-        let planned = self.planned(election.term);
-        let mut level = BTreeSet::new();
-        let mut behind = BTreeSet::new();
-        for id in basis.copies().filter(|id| **id != self.me) {
-            let Some(copy) = election.votes.get(id).and_then(|b| b.copy.as_ref()) else {
+        let planned = self.planned_history(election.term);
+        let mut caught_up = BTreeSet::new();
+        let mut lagging = BTreeSet::new();
+        for id in base.data_voters().filter(|id| **id != self.me) {
+            let Some(wal) = election.votes.get(id).and_then(|b| b.wal.as_ref()) else {
                 continue;
             };
-            if relation(&copy.history, copy.end, &planned) != Relation::Prefix {
+            if compare_wal(&wal.history, wal.end, &planned) != WalRelation::Prefix {
                 continue;
             }
-            if copy.end == own.end || self.errs(Mistake::LaggardsAreMembers) {
-                level.insert(id.clone());
-            } else if copy.end < own.end {
-                behind.insert(id.clone());
+            if wal.end == own_wal.end || self.has_mutation(Mutation::LaggardsAreMembers) {
+                caught_up.insert(id.clone());
+            } else if wal.end < own_wal.end {
+                lagging.insert(id.clone());
             }
         }
-        let needed = basis.acks(usize::MAX);
-        let short = level.len() < needed && !behind.is_empty();
-        if !short {
-            level.extend(self.vouched(election, &basis).unwrap_or_default());
+        let needed = base.required_acks(usize::MAX);
+        let needs_catch_up = caught_up.len() < needed && !lagging.is_empty();
+        if !needs_catch_up {
+            caught_up.extend(self.carried_over_members(election, &base).unwrap_or_default());
         }
-        self.enter_phase(now, Phase::Levelling { level, behind });
-        if !short {
-            return self.propose(now);
+        self.enter_phase(now, ElectionPhase::AwaitingCatchUp { caught_up, lagging });
+        if !needs_catch_up {
+            return self.propose_configuration(now);
         }
-        self.ask_level(now);
+        self.request_catch_up(now);
     }
 
     /// Handles a vote that arrives during the catch-up phase. The voter may already be caught up,
     /// as the old primary is after a switchover.
-    pub(super) fn level_already(
+    pub(super) fn on_late_vote(
         &mut self,
         now: Millis,
         from: &I,
-        copy: &Copy,
-        c: &Configuration<I>,
+        wal: &WalState,
+        configuration: &Configuration<I>,
     ) {
         let Role::Electing(election) = &self.role else {
             return;
         };
-        let basis = self.outcome(election).ok().flatten().map(|o| o.basis);
+        let base = self.tally_votes(election).ok().flatten().map(|o| o.base);
         // A vote with a newer configuration would change the tally, so it cannot be counted here.
-        let counts = basis.is_some_and(|b| b.at() >= c.at() && b.copies().any(|id| id == from));
-        let planned = self.planned(election.term);
-        if counts && relation(&copy.history, copy.end, &planned) == Relation::Prefix {
-            self.on_levelled(now, from, election.term, copy.end);
+        let is_countable = base.is_some_and(|b| b.term_version() >= configuration.term_version() && b.data_voters().any(|id| id == from));
+        let planned = self.planned_history(election.term);
+        if is_countable && compare_wal(&wal.history, wal.end, &planned) == WalRelation::Prefix {
+            self.on_caught_up(now, from, election.term, wal.end);
         }
     }
 
-    pub(super) fn ask_level(&mut self, now: Millis) {
-        let Some(own) = self.own_copy() else { return };
+    pub(super) fn request_catch_up(&mut self, now: Millis) {
+        let Some(own_wal) = self.own_wal() else { return };
         let Role::Electing(election) = &mut self.role else {
             return;
         };
-        election.asked = now;
+        election.requested_at = now;
         let term = election.term;
-        let Phase::Levelling { level, behind } = &election.phase else {
+        let ElectionPhase::AwaitingCatchUp { caught_up, lagging } = &election.phase else {
             return;
         };
-        let missing: Vec<I> = behind.difference(level).cloned().collect();
-        let history = self.planned(term);
+        let missing: Vec<I> = lagging.difference(caught_up).cloned().collect();
+        let history = self.planned_history(term);
         for id in missing {
-            let message = Message::Level {
+            let message = Message::CatchUp {
                 term,
                 history: history.clone(),
-                end: own.end,
+                end: own_wal.end,
             };
             self.send(&id, message);
         }
     }
 
-    pub(super) fn on_levelled(&mut self, now: Millis, from: &I, term: Term, end: Lsn) {
-        let own = self.own_copy();
+    pub(super) fn on_caught_up(&mut self, now: Millis, from: &I, term: Term, end: Lsn) {
+        let own_wal = self.own_wal();
         let Role::Electing(election) = &mut self.role else {
             return;
         };
-        if election.term != term || own.is_none_or(|o| o.end != end) {
+        if election.term != term || own_wal.is_none_or(|o| o.end != end) {
             return;
         }
-        let Phase::Levelling { level, .. } = &mut election.phase else {
+        let ElectionPhase::AwaitingCatchUp { caught_up, .. } = &mut election.phase else {
             return;
         };
-        level.insert(from.clone());
-        let count = level.len();
+        caught_up.insert(from.clone());
+        let count = caught_up.len();
         let Role::Electing(election) = &self.role else {
             return;
         };
         let needed = self
-            .outcome(election)
+            .tally_votes(election)
             .ok()
             .flatten()
-            .map_or(0, |o| o.basis.acks(usize::MAX));
+            .map_or(0, |o| o.base.required_acks(usize::MAX));
         if count >= needed {
-            self.propose(now);
+            self.propose_configuration(now);
         }
     }
 }

@@ -60,14 +60,14 @@ mod types;
 mod voter;
 mod witness;
 
-pub use durable::Durable;
-pub use history::{Era, History, KEPT, Relation, held, newest, relation, shared};
-pub use message::{Copy, Effect, Event, Message, Story, Streaming, WantedConfiguration};
-pub use node::{Local, Node, Wanted};
-pub use role::{Phase, Role};
+pub use durable::PersistentState;
+pub use history::{Era, EraHistory, MAX_ERAS, WalRelation, held_eras, newest_eras, compare_wal, last_common_era};
+pub use message::{WalState, Effect, Event, Message, FailoverMilestone, StandbyProgress, DesiredConfiguration};
+pub use node::{LocalState, Node, DesiredMode};
+pub use role::{ElectionPhase, Role};
 pub use timing::Timing;
-pub use types::{Configuration, Durability, Id, Lsn, Millis, Rule, Term};
-pub use witness::{Register, Watch};
+pub use types::{Configuration, Durability, VoterId, Lsn, Millis, SyncQuorum, Term};
+pub use witness::{WitnessState, HeartbeatMonitor};
 
 #[cfg(test)]
 mod tests;

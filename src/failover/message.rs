@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::durable::Durable;
-use super::history::History;
-use super::types::{Configuration, Durability, Id, Lsn, Millis, Rule, Term};
+use super::durable::PersistentState;
+use super::history::EraHistory;
+use super::types::{Configuration, Durability, VoterId, Lsn, Millis, SyncQuorum, Term};
 
 /// A message between voters.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Message<I: Id> {
+pub enum Message<I: VoterId> {
     /// Sent periodically by the primary to all of its peers, to renew its lease.
     Heartbeat {
         /// The latest configuration that a majority has accepted.
@@ -21,12 +21,12 @@ pub enum Message<I: Id> {
         /// The sequence number, which the acknowledgment echoes.
         seq: u64,
         /// The eras of the primary's WAL.
-        history: History,
+        history: EraHistory,
         /// A recent end position of the primary's WAL.
         position: Lsn,
     },
     /// The response to [`Message::Heartbeat`].
-    Heard {
+    #[serde(rename = "Heard")] HeartbeatAck {
         /// The sequence number of the heartbeat.
         seq: u64,
         /// The term of the heartbeat.
@@ -42,7 +42,7 @@ pub enum Message<I: Id> {
         term: Term,
     },
     /// The response to [`Message::PreVote`].
-    PreVoted {
+    #[serde(rename = "PreVoted")] PreVoteResponse {
         /// The requested term.
         term: Term,
         /// Whether the sender would grant its vote.
@@ -60,11 +60,11 @@ pub enum Message<I: Id> {
         /// raises its term to win back a voter that promised a higher one. Only the term changes.
         renewal: Option<(Term, u64)>,
         /// The term whose primary sent [`Message::SteppedDown`] directly to the candidate.
-        farewell: Option<Term>,
+        #[serde(rename = "farewell")] stopped_term: Option<Term>,
         /// The term whose primary has so far sent only [`Message::Stopping`]. Older versions ignore
         /// this field and wait for the step-down notice.
         #[serde(default)]
-        ending: Option<Term>,
+        #[serde(rename = "ending")] stopping_term: Option<Term>,
     },
     /// Grants a vote. The sender has persisted its promise and receives no more WAL from an older
     /// primary.
@@ -72,12 +72,12 @@ pub enum Message<I: Id> {
         /// The promised term.
         term: Term,
         /// The sender's WAL, or `None` if its position is unknown or must be ignored.
-        copy: Option<Copy>,
+        #[serde(rename = "copy")] wal: Option<WalState>,
         /// The latest configuration that the sender has accepted.
         configuration: Option<Configuration<I>>,
     },
     /// Rejects a [`Message::RequestVote`] or a [`Message::Accept`].
-    Refused {
+    #[serde(rename = "Refused")] Rejected {
         /// The requested term.
         term: Term,
         /// The highest term that the sender has promised.
@@ -85,15 +85,15 @@ pub enum Message<I: Id> {
     },
     /// Sent by a candidate to a lagging voter, which must stream from the candidate up to `end` and
     /// then respond.
-    Level {
+    #[serde(rename = "Level")] CatchUp {
         term: Term,
         /// The candidate's eras, including the one that it is about to begin.
-        history: History,
+        history: EraHistory,
         /// The end of the candidate's WAL.
         end: Lsn,
     },
     /// The response to [`Message::CatchUp`].
-    Levelled {
+    #[serde(rename = "Levelled")] CaughtUp {
         term: Term,
         /// The WAL position that the sender has reached.
         end: Lsn,
@@ -102,7 +102,7 @@ pub enum Message<I: Id> {
     Accept {
         configuration: Configuration<I>,
         /// The eras of the proposed primary's WAL, including the one that it is about to begin.
-        history: History,
+        history: EraHistory,
     },
     /// The response to [`Message::Accept`], sent after the configuration is on disk.
     Accepted {
@@ -112,12 +112,12 @@ pub enum Message<I: Id> {
     /// Broadcast by a primary whose PostgreSQL has exited while leftover processes may still be
     /// running. Voters can already detach, but no candidate may be promoted until
     /// [`Message::SteppedDown`] arrives or the lease has expired.
-    Ending {
+    #[serde(rename = "Ending")] Stopping {
         term: Term,
     },
     /// The step-down notice, broadcast by a primary that has fully stopped. Every commit that it
     /// acknowledged is on the synchronous standbys.
-    Farewell {
+    #[serde(rename = "Farewell")] SteppedDown {
         term: Term,
         /// The switchover target.
         successor: Option<I>,
@@ -128,14 +128,14 @@ pub enum Message<I: Id> {
     },
 }
 
-impl<I: Id> Message<I> {
+impl<I: VoterId> Message<I> {
     /// Returns the era history in this message, if it has one.
-    pub(super) fn history_mut(&mut self) -> Option<&mut History> {
+    pub(super) fn history_mut(&mut self) -> Option<&mut EraHistory> {
         match self {
             Self::Heartbeat { history, .. }
-            | Self::Level { history, .. }
+            | Self::CatchUp { history, .. }
             | Self::Accept { history, .. } => Some(history),
-            Self::Vote { copy, .. } => copy.as_mut().map(|c| &mut c.history),
+            Self::Vote { wal, .. } => wal.as_mut().map(|wal| &mut wal.history),
             _ => None,
         }
     }
@@ -143,25 +143,25 @@ impl<I: Id> Message<I> {
 
 /// The contents of a voter's WAL, as reported in its vote.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Copy {
+pub struct WalState {
     /// The end of the last complete record, after all received WAL has been replayed. The receive
     /// position is not used, because it can be in the middle of a record that the next primary
     /// overwrites. This voter would then appear to be ahead of one that holds the replacement.
     pub end: Lsn,
-    pub history: History,
+    pub history: EraHistory,
 }
 
 /// The replication progress of a standby, as seen by the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Streaming {
-    pub flushed: Lsn,
+pub struct StandbyProgress {
+    pub flush_lsn: Lsn,
     /// How long the standby has been streaming without interruption.
-    pub since: Millis,
+    pub streaming_for: Millis,
 }
 
 /// The configuration that the store's Kubernetes resource calls for.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct WantedConfiguration<I: Id> {
+pub struct DesiredConfiguration<I: VoterId> {
     /// The desired voters, including the witness.
     pub voters: BTreeSet<I>,
     pub witness: Option<I>,
@@ -175,7 +175,7 @@ pub struct WantedConfiguration<I: Id> {
 
 /// An input to the state machine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Event<I: Id> {
+pub enum Event<I: VoterId> {
     /// Time has passed. Must be delivered every few milliseconds while an operation is in progress.
     Tick,
     /// A peer message has arrived.
@@ -185,17 +185,17 @@ pub enum Event<I: Id> {
         message: Message<I>,
     },
     /// A peer is known to be down, because its address refuses connections.
-    Dead(I),
+    PeerDown(I),
     /// PostgreSQL has started as a standby without an upstream and has replayed all of its WAL.
     /// Delivered once per start, even if an earlier [`Effect::Follow`] named an upstream.
-    Standby {
+    StandbyStarted {
         /// The position at which replay ended.
         end: Lsn,
     },
     /// Reports the receive position of a streaming standby. Also delivered on connection and then
     /// at least once per second, because a rebuilt standby's WAL counts in elections only after
     /// this event shows that it has caught up.
-    Received {
+    WalReceived {
         /// The upstream instance.
         from: I,
         /// The receive position.
@@ -203,15 +203,15 @@ pub enum Event<I: Id> {
     },
     /// [`Effect::Detach`] has completed, so this instance can no longer confirm or acknowledge any
     /// commit.
-    Cut {
+    Detached {
         /// The end of the local WAL, if it is known when this event is delivered (which can be
         /// later than the detach).
         end: Option<Lsn>,
     },
     /// [`Effect::EnforceQuorum`] has completed.
-    Enforced {
+    QuorumEnforced {
         /// The quorum that every walsender now enforces.
-        rule: Rule<I>,
+        quorum: SyncQuorum<I>,
         /// The end of the WAL after the quorum took effect.
         position: Lsn,
     },
@@ -223,34 +223,34 @@ pub enum Event<I: Id> {
         start: Lsn,
     },
     /// Reports the primary's view of its standbys.
-    Standbys {
+    ReplicationStatus {
         /// The end of the primary's WAL.
         position: Lsn,
         /// The standbys that are streaming.
-        streaming: BTreeMap<I, Streaming>,
+        streaming: BTreeMap<I, StandbyProgress>,
     },
     /// [`Effect::Rebuild`] has completed.
     Rebuilt {
         /// The eras of the primary from which the data directory was rebuilt.
-        history: History,
+        history: EraHistory,
     },
     /// PostgreSQL exited unexpectedly, its volume was lost, or a rebuild failed. Must not be
     /// delivered once an [`Effect::Detach`] or [`Effect::Rebuild`] has stopped the same server. On
     /// a primary, leftover processes can still serve clients and acknowledge commits until the
     /// subsequent detach kills them.
-    Lost {
+    PostgresLost {
         /// Whether the data directory is gone.
         wiped: bool,
     },
     /// Streaming failed because the upstream cannot continue the local WAL, regardless of what the
     /// era histories indicate.
-    Stranded,
+    StreamingRejected,
     /// The desired configuration was updated. Only the primary reconfigures the voters in response.
-    Wish(WantedConfiguration<I>),
+    SpecChanged(DesiredConfiguration<I>),
     /// Requests a switchover to the given instance, or to the best candidate if `None`.
-    HandOver(Option<I>),
+    Switchover(Option<I>),
     /// [`Effect::StopCleanly`] has completed.
-    Stopped {
+    StoppedCleanly {
         /// The end of the WAL, all of which a synchronous standby has flushed.
         end: Option<Lsn>,
     },
@@ -259,21 +259,21 @@ pub enum Event<I: Id> {
     Fence(bool),
     /// An administrator has accepted data loss, which forces the promotion of this instance with
     /// the WAL that it has.
-    AcceptLoss,
+    AcceptDataLoss,
 }
 
 /// An action for the instance manager to execute. Effects must be executed in order, so that state
 /// is on disk before a message that depends on it is sent.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Effect<I: Id> {
+pub enum Effect<I: VoterId> {
     /// Writes the state to disk. Must complete before any later effect is executed.
-    Persist(Durable<I>),
+    Persist(PersistentState<I>),
     /// Sends a message to a peer.
     Send(I, Message<I>),
     /// Ensures that this instance no longer confirms commits or serves clients as a primary. Stops
     /// the WAL receiver, or immediately stops PostgreSQL if it is a primary or is being promoted.
     /// Completes with [`Event::Detached`].
-    Cut,
+    Detach,
     /// Starts streaming from the given instance. Ignored if PostgreSQL is not running, in which
     /// case [`Event::StandbyStarted`] follows once it is.
     Follow(I),
@@ -284,14 +284,14 @@ pub enum Effect<I: Id> {
         /// The source instance.
         from: I,
         /// The source's eras, to be returned in [`Event::Rebuilt`].
-        history: History,
+        history: EraHistory,
     },
     /// Makes PostgreSQL enforce the synchronous quorum. Completes with [`Event::QuorumEnforced`].
-    Enforce(Rule<I>),
+    EnforceQuorum(SyncQuorum<I>),
     /// Promotes PostgreSQL under the enforced quorum. Completes with [`Event::Promoted`].
     Promote,
     /// Extends the lease during which PostgreSQL may accept writes.
-    Serve {
+    ExtendLease {
         /// The expiry time, on the boot-time clock.
         until: Millis,
     },
@@ -300,14 +300,14 @@ pub enum Effect<I: Id> {
     /// [`Event::StoppedCleanly`].
     StopCleanly,
     /// Reports a milestone for the log and the status.
-    Tell(Story<I>),
+    Report(FailoverMilestone<I>),
 }
 
 /// A step in the progress of a failover.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Story<I: Id> {
+pub enum FailoverMilestone<I: VoterId> {
     /// The primary is considered down.
-    Detected {
+    FailureDetected {
         primary: Option<I>,
         /// Whether there was direct evidence of the failure, as opposed to a timeout.
         direct: bool,
@@ -327,8 +327,8 @@ pub enum Story<I: Id> {
     /// This instance has stopped serving as the primary.
     SteppedDown {
         term: Term,
-        why: &'static str,
+        reason: &'static str,
     },
     /// An election or switchover failed or cannot proceed, for the given reason.
-    Stuck(&'static str),
+    Blocked(&'static str),
 }

@@ -5,33 +5,33 @@
 
 use std::collections::BTreeSet;
 
-use super::message::WantedConfiguration;
-use super::role::Primary;
+use super::message::DesiredConfiguration;
+use super::role::PrimaryState;
 use super::timing::Timing;
-use super::types::{Configuration, Durability, Id, Millis, Rule};
+use super::types::{Configuration, Durability, VoterId, Millis, SyncQuorum};
 
-impl<I: Id> Primary<I> {
+impl<I: VoterId> PrimaryState<I> {
     /// Returns the configuration to change to next, if a change is needed and possible.
-    pub(super) fn due_change(
+    pub(super) fn next_configuration(
         &self,
         now: Millis,
         me: &I,
-        wish: Option<&WantedConfiguration<I>>,
+        desired: Option<&DesiredConfiguration<I>>,
         timing: &Timing,
-        hasty: bool,
+        skip_era_check: bool,
     ) -> Option<Configuration<I>> {
         let old = &self.committed;
-        let durability = wish.map_or(old.durability, |w| w.durability);
-        let kept = |id: &I| wish.is_none_or(|w| w.voters.contains(id));
+        let durability = desired.map_or(old.durability, |d| d.durability);
+        let is_desired = |id: &I| desired.is_none_or(|d| d.voters.contains(id));
         let live: BTreeSet<I> = old
-            .copies()
+            .data_voters()
             // A standby that streams without having recorded this era cannot report the era in
             // which its WAL ends.
-            .filter(|id| *id != me && kept(id) && (self.informed.contains(*id) || hasty))
+            .filter(|id| *id != me && is_desired(id) && (self.era_acked_by.contains(*id) || skip_era_check))
             .filter(|id| {
                 self.streaming.get(id).is_some_and(|s| {
                     durability == Durability::Required
-                        || s.since >= timing.steady
+                        || s.streaming_for >= timing.min_streaming_time
                         || old.sync.members.contains(id)
                 })
             })
@@ -44,50 +44,50 @@ impl<I: Id> Primary<I> {
         };
         // Change `may_be_primary` before anything that waits for PostgreSQL. Until a majority
         // accepts it, an instance that is no longer permitted could be elected.
-        let may: Option<BTreeSet<I>> = wish.map(|w| {
-            w.may_be_primary
+        let eligible: Option<BTreeSet<I>> = desired.map(|d| {
+            d.may_be_primary
                 .intersection(&old.voters)
                 .cloned()
                 .collect()
         });
         // Never commit an empty list, because only a primary could fill it again. A barred instance
         // is not elected in any case.
-        if let Some(may) = may.filter(|may| !may.is_empty() && *may != old.may_be_primary) {
+        if let Some(eligible) = eligible.filter(|eligible| !eligible.is_empty() && *eligible != old.may_be_primary) {
             return Some(Configuration {
-                may_be_primary: may,
+                may_be_primary: eligible,
                 durability: old.durability,
                 ..new
             });
         }
-        let obsolete = old.sync.members.iter().any(|m| !kept(m));
-        let sync = next_rule(&new, &live, obsolete);
+        let has_obsolete_member = old.sync.members.iter().any(|m| !is_desired(m));
+        let sync = next_quorum(&new, &live, has_obsolete_member);
         if durability != old.durability || sync != old.sync {
             new.sync = sync;
             return Some(new);
         }
-        let wish = wish?;
-        let joining = wish.voters.difference(&old.voters).filter(|id| {
-            if wish.witness.as_ref() == Some(*id) {
+        let desired = desired?;
+        let joining = desired.voters.difference(&old.voters).filter(|id| {
+            if desired.witness.as_ref() == Some(*id) {
                 // There is at most one witness. It does not join while the primary is the only
                 // instance, which would make the primary depend on it.
-                old.witness.is_none() && old.copies().count().is_multiple_of(2)
+                old.witness.is_none() && old.data_voters().count().is_multiple_of(2)
             } else {
                 self.streaming.contains_key(*id)
             }
         });
-        let joined = joining.map(|id| {
+        let additions = joining.map(|id| {
             let mut new = new.clone();
             new.voters.insert(id.clone());
-            if wish.witness.as_ref() == Some(id) {
+            if desired.witness.as_ref() == Some(id) {
                 new.witness = Some(id.clone());
             }
             new
         });
         let leaving = old
             .voters
-            .difference(&wish.voters)
-            .filter(|id| *id != me && !old.sync.members.contains(*id) && !wish.voters.is_empty());
-        let left = leaving.map(|id| {
+            .difference(&desired.voters)
+            .filter(|id| *id != me && !old.sync.members.contains(*id) && !desired.voters.is_empty());
+        let removals = leaving.map(|id| {
             let mut new = new.clone();
             new.voters.remove(id);
             new.may_be_primary.remove(id);
@@ -96,42 +96,42 @@ impl<I: Id> Primary<I> {
             }
             new
         });
-        let left = left.filter(|new| !new.may_be_primary.is_empty());
+        let removals = removals.filter(|new| !new.may_be_primary.is_empty());
         // A proposed change cannot be withdrawn, so one without a reachable majority would let the
         // lease expire.
-        let mut at_hand: BTreeSet<I> = self
-            .answered
+        let mut reachable: BTreeSet<I> = self
+            .last_acked
             .iter()
-            .filter(|(_, at)| now < **at + timing.lease / 2)
+            .filter(|(_, acked_at)| now < **acked_at + timing.lease_duration / 2)
             .map(|(id, _)| id.clone())
             .collect();
-        at_hand.insert(me.clone());
-        joined.chain(left).find(|new| new.majority(&at_hand))
+        reachable.insert(me.clone());
+        additions.chain(removals).find(|new| new.is_majority(&reachable))
     }
 }
 
 /// Returns the quorum for the `live` standbys, which are currently streaming.
-fn next_rule<I: Id>(new: &Configuration<I>, live: &BTreeSet<I>, obsolete: bool) -> Rule<I> {
+fn next_quorum<I: VoterId>(new: &Configuration<I>, live: &BTreeSet<I>, has_obsolete_member: bool) -> SyncQuorum<I> {
     let old = &new.sync;
     if new.durability == Durability::Preferred {
-        return Rule {
-            acks: new.acks(live.len()),
+        return SyncQuorum {
+            acks: new.required_acks(live.len()),
             members: live.clone(),
         };
     }
-    let acks = new.acks(0);
+    let acks = new.required_acks(0);
     // A quorum that shrank to the live standbys would acknowledge commits that one more failure
     // could lose. With `Required` durability, the members therefore change only so that more live
     // standbys can confirm commits, or to drop an obsolete member.
-    let better = !live.is_subset(&old.members) || old.members.intersection(live).count() < acks;
-    if live.len() >= acks && live != &old.members && (better || obsolete) {
-        return Rule {
+    let improves_availability = !live.is_subset(&old.members) || old.members.intersection(live).count() < acks;
+    if live.len() >= acks && live != &old.members && (improves_availability || has_obsolete_member) {
+        return SyncQuorum {
             acks,
             members: live.clone(),
         };
     }
     if acks < old.acks || live.len() >= acks {
-        return Rule {
+        return SyncQuorum {
             acks,
             members: old.members.clone(),
         };
@@ -142,17 +142,17 @@ fn next_rule<I: Id>(new: &Configuration<I>, live: &BTreeSet<I>, obsolete: bool) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Streaming;
+    use crate::StandbyProgress;
 
-    const W: u8 = 90;
-    const X: u8 = 91;
+    const WITNESS: u8 = 90;
+    const OTHER_WITNESS: u8 = 91;
 
-    fn set(of: &[u8]) -> BTreeSet<u8> {
-        of.iter().copied().collect()
+    fn set(ids: &[u8]) -> BTreeSet<u8> {
+        ids.iter().copied().collect()
     }
 
-    fn wish(voters: &[u8], witness: Option<u8>) -> WantedConfiguration<u8> {
-        WantedConfiguration {
+    fn desired_with(voters: &[u8], witness: Option<u8>) -> DesiredConfiguration<u8> {
+        DesiredConfiguration {
             voters: set(voters),
             witness,
             may_be_primary: set(&[1]),
@@ -163,126 +163,126 @@ mod tests {
 
     /// Returns the voters after primary 1's next change. The `responsive` voters have just
     /// acknowledged it, and are streaming unless they are a witness.
-    fn next(
+    fn next_voters(
         voters: &[u8],
-        answering: &[u8],
-        wish: &WantedConfiguration<u8>,
+        responsive: &[u8],
+        desired: &DesiredConfiguration<u8>,
     ) -> Option<BTreeSet<u8>> {
         let voters = set(voters);
-        let witness = voters.iter().copied().find(|v| *v >= W);
+        let witness = voters.iter().copied().find(|v| *v >= WITNESS);
         let mut committed = Configuration {
             term: 1,
             version: 1,
             primary: 1,
             voters,
             witness,
-            sync: Rule::default(),
+            sync: SyncQuorum::default(),
             durability: Durability::Required,
             may_be_primary: set(&[1]),
         };
-        committed.sync.acks = committed.acks(0);
-        let mut primary = Primary::new(committed, &set(answering), 10_000, 0);
-        primary.streaming = answering
+        committed.sync.acks = committed.required_acks(0);
+        let mut primary = PrimaryState::new(committed, &set(responsive), 10_000, 0);
+        primary.streaming = responsive
             .iter()
-            .filter(|id| **id < W)
+            .filter(|id| **id < WITNESS)
             .map(|id| {
-                let streaming = Streaming {
-                    flushed: 0,
-                    since: 0,
+                let streaming = StandbyProgress {
+                    flush_lsn: 0,
+                    streaming_for: 0,
                 };
                 (*id, streaming)
             })
             .collect();
         let timing = Timing::new(3_000);
-        let to = primary.due_change(10_100, &1, Some(wish), &timing, false)?;
+        let target = primary.next_configuration(10_100, &1, Some(desired), &timing, false)?;
         assert_eq!(
-            to.witness,
-            to.voters.iter().copied().find(|v| *v >= W),
-            "{to:?}"
+            target.witness,
+            target.voters.iter().copied().find(|v| *v >= WITNESS),
+            "{target:?}"
         );
-        assert!(to.voters.iter().filter(|v| **v >= W).count() < 2, "{to:?}");
-        Some(to.voters)
+        assert!(target.voters.iter().filter(|v| **v >= WITNESS).count() < 2, "{target:?}");
+        Some(target.voters)
     }
 
     /// Removing an out-of-policy instance from the quorum requires PostgreSQL to reload and the
     /// other standbys to flush. If that came first and the primary failed in the meantime, the
     /// instance could be elected.
     #[test]
-    fn who_may_be_primary_no_more_is_told_before_the_rule_changes() {
+    fn updates_may_be_primary_before_sync_quorum() {
         let mut committed = Configuration {
             term: 1,
             version: 1,
             primary: 1,
             voters: set(&[1, 2, 3]),
             witness: None,
-            sync: Rule {
+            sync: SyncQuorum {
                 members: set(&[2, 3]),
                 acks: 1,
             },
             durability: Durability::Required,
             may_be_primary: set(&[1, 2, 3]),
         };
-        let mut wish = wish(&[1, 3], None);
-        wish.may_be_primary = set(&[1, 3]);
+        let mut desired = desired_with(&[1, 3], None);
+        desired.may_be_primary = set(&[1, 3]);
         let timing = Timing::new(3_000);
-        let due_by = |committed: &Configuration<u8>, wish: &WantedConfiguration<u8>| {
-            let mut primary = Primary::new(committed.clone(), &set(&[2, 3]), 10_000, 0);
-            let streaming = Streaming {
-                flushed: 0,
-                since: 0,
+        let next_configuration = |committed: &Configuration<u8>, desired: &DesiredConfiguration<u8>| {
+            let mut primary = PrimaryState::new(committed.clone(), &set(&[2, 3]), 10_000, 0);
+            let streaming = StandbyProgress {
+                flush_lsn: 0,
+                streaming_for: 0,
             };
             primary.streaming = [(2, streaming), (3, streaming)].into();
-            primary.due_change(10_100, &1, Some(wish), &timing, true)
+            primary.next_configuration(10_100, &1, Some(desired), &timing, true)
         };
-        let first = due_by(&committed, &wish).unwrap();
+        let first = next_configuration(&committed, &desired).unwrap();
         assert_eq!(first.may_be_primary, set(&[1, 3]));
         assert_eq!(
             (&first.sync, &first.voters),
             (&committed.sync, &committed.voters)
         );
         committed = first;
-        let second = due_by(&committed, &wish).unwrap();
+        let second = next_configuration(&committed, &desired).unwrap();
         assert_eq!(second.sync.members, set(&[3]));
         assert_eq!(second.may_be_primary, set(&[1, 3]));
 
         // An empty list is not proposed. Only a primary could fill it again, and none could be
         // elected.
-        wish.may_be_primary = set(&[]);
-        let third = due_by(&committed, &wish).unwrap();
+        desired.may_be_primary = set(&[]);
+        let third = next_configuration(&committed, &desired).unwrap();
         assert_eq!(third.may_be_primary, set(&[1, 3]));
     }
 
     #[test]
-    fn a_witness_joins_two_and_not_one() {
-        let two = wish(&[1, 2, W], Some(W));
-        assert_eq!(next(&[1], &[], &two), None);
-        assert_eq!(next(&[1], &[2], &two), Some(set(&[1, 2])));
-        assert_eq!(next(&[1, 2], &[2], &two), Some(set(&[1, 2, W])));
-        assert_eq!(next(&[1, 2, W], &[2], &two), None);
+    fn witness_joins_two_instances_but_not_one() {
+        let two = desired_with(&[1, 2, WITNESS], Some(WITNESS));
+        assert_eq!(next_voters(&[1], &[], &two), None);
+        assert_eq!(next_voters(&[1], &[2], &two), Some(set(&[1, 2])));
+        assert_eq!(next_voters(&[1, 2], &[2], &two), Some(set(&[1, 2, WITNESS])));
+        assert_eq!(next_voters(&[1, 2, WITNESS], &[2], &two), None);
     }
 
     #[test]
-    fn another_witness_takes_the_place_of_the_first_one_change_at_a_time() {
-        let other = wish(&[1, 2, X], Some(X));
-        assert_eq!(next(&[1, 2, W], &[2], &other), Some(set(&[1, 2])));
-        assert_eq!(next(&[1, 2], &[2], &other), Some(set(&[1, 2, X])));
+    fn replaces_witness_one_change_at_a_time() {
+        let other = desired_with(&[1, 2, OTHER_WITNESS], Some(OTHER_WITNESS));
+        assert_eq!(next_voters(&[1, 2, WITNESS], &[2], &other), Some(set(&[1, 2])));
+        assert_eq!(next_voters(&[1, 2], &[2], &other), Some(set(&[1, 2, OTHER_WITNESS])));
     }
 
     #[test]
-    fn a_third_instance_takes_the_place_of_the_witness() {
-        let three = wish(&[1, 2, 3], None);
-        assert_eq!(next(&[1, 2, W], &[2, 3], &three), Some(set(&[1, 2, 3, W])));
-        assert_eq!(next(&[1, 2, 3, W], &[2, 3], &three), Some(set(&[1, 2, 3])));
+    fn third_instance_replaces_witness() {
+        let three = desired_with(&[1, 2, 3], None);
+        assert_eq!(next_voters(&[1, 2, WITNESS], &[2, 3], &three), Some(set(&[1, 2, 3, WITNESS])));
+        assert_eq!(next_voters(&[1, 2, 3, WITNESS], &[2, 3], &three), Some(set(&[1, 2, 3])));
     }
 
     #[test]
-    fn no_change_goes_where_the_majority_is_not_at_hand() {
-        let one = wish(&[1], None);
+    fn requires_reachable_majority_in_new_configuration() {
+        let one = desired_with(&[1], None);
         // The witness has not responded recently, and the departing instance is still reachable.
-        assert_eq!(next(&[1, 2, W], &[2], &one), Some(set(&[1, 2])));
-        assert_eq!(next(&[1, 2], &[2], &one), Some(set(&[1])));
+        assert_eq!(next_voters(&[1, 2, WITNESS], &[2], &one), Some(set(&[1, 2])));
+        assert_eq!(next_voters(&[1, 2], &[2], &one), Some(set(&[1])));
         // The departing instance is gone, and the witness renews the lease.
-        assert_eq!(next(&[1, 2, W], &[W], &one), Some(set(&[1, W])));
-        assert_eq!(next(&[1, W], &[W], &one), Some(set(&[1])));
+        assert_eq!(next_voters(&[1, 2, WITNESS], &[WITNESS], &one), Some(set(&[1, WITNESS])));
+        assert_eq!(next_voters(&[1, WITNESS], &[WITNESS], &one), Some(set(&[1])));
     }
 }

@@ -5,25 +5,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::durable::Durable;
-use super::history::{Era, History, KEPT, newest};
-use super::message::{Effect, Message, Story, WantedConfiguration};
-use super::planted::Mistake;
-use super::role::{Phase, Role};
-use super::standing_back::Successor;
+use super::durable::PersistentState;
+use super::history::{Era, EraHistory, MAX_ERAS, newest_eras};
+use super::message::{Effect, Message, FailoverMilestone, DesiredConfiguration};
+use super::planted::Mutation;
+use super::role::{ElectionPhase, Role};
+use super::standing_back::CandidacyHoldoff;
 use super::timing::Timing;
-use super::types::{Configuration, Durability, Id, Lsn, Millis, Rule, Term};
+use super::types::{Configuration, Durability, VoterId, Lsn, Millis, SyncQuorum, Term};
 
 /// The known state of the local PostgreSQL server.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Local<I: Id> {
+pub enum LocalState<I: VoterId> {
     /// PostgreSQL is not running, or has not finished replaying its WAL.
     Down {
         /// The end of the WAL, which is known after a clean shutdown.
         end: Option<Lsn>,
     },
     /// A standby that has no upstream and has replayed all of its WAL.
-    Standing {
+    Detached {
         /// The end of the WAL.
         end: Lsn,
     },
@@ -34,113 +34,113 @@ pub enum Local<I: Id> {
         end: Lsn,
     },
     /// PostgreSQL is a primary or is being promoted.
-    Leading,
+    Primary,
 }
 
 /// The mode in which PostgreSQL should run. This is level-triggered state, which the instance
 /// manager reads before it starts PostgreSQL.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Wanted<I: Id> {
+pub enum DesiredMode<I: VoterId> {
     /// A standby, started with no upstream.
     Standby,
     /// PostgreSQL is the primary, is being promoted, or has just stopped for a switchover. It is
     /// never started in this mode.
     Primary,
     /// Rebuild the data directory from the given instance.
-    Copy(I),
+    RebuildFrom(I),
     /// Rebuild the data directory as soon as a primary is serving.
-    CopyOfAnyone,
+    RebuildFromAnyPrimary,
     /// Stay stopped, because an administrator has fenced the instance.
-    Nothing,
+    Stopped,
 }
 
 /// Why an [`Effect::Detach`] is in progress, which determines the action that follows it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum CutReason<I: Id> {
+pub(super) enum DetachReason<I: VoterId> {
     Vote {
         term: Term,
         to: I,
     },
     Accept {
         configuration: Configuration<I>,
-        history: History,
+        history: EraHistory,
     },
     /// No action follows the detach.
-    Retreat,
+    Reset,
 }
 
 /// The contents of the latest heartbeat from the serving primary.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct PrimarySeen {
+pub(super) struct LastHeartbeat {
     pub term: Term,
-    pub history: History,
+    pub history: EraHistory,
     pub position: Lsn,
 }
 
 /// The protocol state machine of one instance.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Node<I: Id> {
+pub struct Node<I: VoterId> {
     pub(super) me: I,
     pub(super) timing: Timing,
-    pub(super) durable: Durable<I>,
+    pub(super) persistent: PersistentState<I>,
     pub(super) role: Role<I>,
-    pub(super) local: Local<I>,
+    pub(super) local: LocalState<I>,
     /// When this instance last had contact with the primary.
-    pub(super) heard_at: Millis,
+    pub(super) last_primary_contact: Millis,
     /// The start time, if this instance restarted between proposing itself as primary and its
     /// promotion. It no longer knows whether the previous primary has stopped, so it must assume
     /// that this primary or its leftover processes can serve for another detection timeout.
     pub(super) predecessor_unknown_since: Option<Millis>,
     /// The term whose primary is known to be down.
-    pub(super) known_dead: Option<Term>,
+    pub(super) dead_primary_term: Option<Term>,
     /// The term whose primary announced that it has stopped or is stopping, and the successor that
     /// it named.
-    pub(super) farewell: Option<(Term, Option<I>)>,
+    pub(super) step_down_notice: Option<(Term, Option<I>)>,
     /// The term and the followers from the latest [`Message::SteppedDown`].
-    pub(super) followers: (Term, BTreeSet<I>),
+    pub(super) final_followers: (Term, BTreeSet<I>),
     /// The term and identity of a primary that is known to be stopping, and when that became known.
     /// Cleared once that primary is known to have stopped. A newer configuration can be accepted in
     /// the meantime.
-    pub(super) ending: Option<(Term, I, Millis)>,
+    pub(super) stopping_primary: Option<(Term, I, Millis)>,
     /// After a switchover, PostgreSQL stays stopped until this instance has voted, but at most
     /// until this time.
-    pub(super) yields_until: Option<Millis>,
+    pub(super) restart_deferred_until: Option<Millis>,
     /// Set while this instance leaves the election to its switchover target.
-    pub(super) successor: Option<Successor<I>>,
+    pub(super) holdoff: Option<CandidacyHoldoff<I>>,
     /// When the primary was first considered down, and how long after that this instance runs for
     /// election.
-    pub(super) suspected: Option<(Millis, Millis)>,
+    pub(super) suspicion: Option<(Millis, Millis)>,
     /// The number of this instance's failed elections since a primary last served, capped at the
     /// backoff limit.
-    pub(super) elections_in_vain: u32,
-    pub(super) cut_reason: Option<CutReason<I>>,
+    pub(super) failed_elections: u32,
+    pub(super) detach_reason: Option<DetachReason<I>>,
     /// The arrival time, sender and content of a vote or pre-vote request that was denied because
     /// the primary still seemed alive.
-    pub(super) postponed_question: Option<(Millis, I, Message<I>)>,
+    pub(super) deferred_request: Option<(Millis, I, Message<I>)>,
     /// The term that this voter promised to the serving primary in a renewal (rule 9).
-    pub(super) renewing: Option<Term>,
+    pub(super) renewal_term: Option<Term>,
     /// Whether a detach is in progress. Until it completes, this instance does not follow, vote or
     /// promote.
-    pub(super) cutting: bool,
+    pub(super) detaching: bool,
     /// The newest known configuration, accepted or not. It determines which voters to contact.
     pub(super) latest_configuration: Option<Configuration<I>>,
-    pub(super) primary_seen: Option<PrimarySeen>,
+    pub(super) last_heartbeat: Option<LastHeartbeat>,
     /// The highest term seen so far.
     pub(super) highest_term: Term,
     /// The candidate, term and target position of the [`Message::CatchUp`] in progress.
-    pub(super) levelling: Option<(I, Term, Lsn)>,
-    pub(super) wish: Option<WantedConfiguration<I>>,
+    pub(super) catch_up_target: Option<(I, Term, Lsn)>,
+    pub(super) desired: Option<DesiredConfiguration<I>>,
     pub(super) fenced: bool,
     /// The term in which this instance's promotion failed or its PostgreSQL exited as primary. The
     /// peers are notified once the detach has stopped all remaining processes.
-    pub(super) failure_to_announce: Option<Term>,
+    pub(super) pending_step_down_notice: Option<Term>,
     /// Whether an [`Effect::Rebuild`] is in progress.
-    pub(super) copying: bool,
-    pub(super) random: u64,
+    pub(super) rebuild_running: bool,
+    pub(super) rng_state: u64,
     /// The number of eras that a history retains.
-    pub(super) eras_kept: usize,
+    pub(super) max_eras: usize,
     #[cfg(test)]
-    pub(super) planted: Option<Mistake>,
+    pub(super) mutation: Option<Mutation>,
     /// Disables timer-driven actions as a voter, so that the model checker decides when an election
     /// starts.
     #[cfg(test)]
@@ -148,56 +148,56 @@ pub struct Node<I: Id> {
     pub(super) effects: Vec<Effect<I>>,
 }
 
-impl<I: Id> Node<I> {
+impl<I: VoterId> Node<I> {
     /// Creates the node of a newly started instance from the state on its volume. `seed` determines
     /// its random delays.
     #[must_use]
-    pub fn new(me: I, mut durable: Durable<I>, timing: Timing, now: Millis, seed: u64) -> Self {
+    pub fn new(me: I, mut persistent: PersistentState<I>, timing: Timing, now: Millis, seed: u64) -> Self {
         // Earlier versions retained all eras.
-        durable.history = newest(durable.history, KEPT);
+        persistent.history = newest_eras(persistent.history, MAX_ERAS);
         // An era that was only planned has no timeline yet. The initial era never has one.
-        let began = |era: &&Era| era.timeline > 0 || era.start == 0;
-        let began = durable.history.iter().rev().find(began);
-        let began = began.map_or(0, |era| era.term);
+        let last_begun = |era: &&Era| era.timeline > 0 || era.start == 0;
+        let last_begun = persistent.history.iter().rev().find(last_begun);
+        let last_begun = last_begun.map_or(0, |era| era.term);
         // A term renewal also raises the term without a new era, but its version is not 1.
-        let unfinished = durable
+        let promotion_interrupted = persistent
             .configuration
             .as_ref()
-            .is_some_and(|c| c.primary == me && c.term > began && c.version == 1);
+            .is_some_and(|c| c.primary == me && c.term > last_begun && c.version == 1);
         Self {
-            highest_term: durable.promised.max(durable.at().0),
+            highest_term: persistent.promised.max(persistent.term_version().0),
             me,
             timing,
-            latest_configuration: durable.configuration.clone(),
-            durable,
+            latest_configuration: persistent.configuration.clone(),
+            persistent,
             role: Role::Voter,
-            local: Local::Down { end: None },
+            local: LocalState::Down { end: None },
             // This voter may have acknowledged a heartbeat just before the restart, and the
             // primary's lease relies on that.
-            heard_at: now,
-            predecessor_unknown_since: unfinished.then_some(now),
-            known_dead: None,
-            farewell: None,
-            followers: (0, BTreeSet::new()),
-            ending: None,
-            yields_until: None,
-            successor: None,
-            suspected: None,
-            elections_in_vain: 0,
-            cut_reason: None,
-            postponed_question: None,
-            renewing: None,
-            cutting: false,
-            primary_seen: None,
-            levelling: None,
-            wish: None,
+            last_primary_contact: now,
+            predecessor_unknown_since: promotion_interrupted.then_some(now),
+            dead_primary_term: None,
+            step_down_notice: None,
+            final_followers: (0, BTreeSet::new()),
+            stopping_primary: None,
+            restart_deferred_until: None,
+            holdoff: None,
+            suspicion: None,
+            failed_elections: 0,
+            detach_reason: None,
+            deferred_request: None,
+            renewal_term: None,
+            detaching: false,
+            last_heartbeat: None,
+            catch_up_target: None,
+            desired: None,
             fenced: false,
-            failure_to_announce: None,
-            copying: false,
-            random: seed | 1,
-            eras_kept: KEPT,
+            pending_step_down_notice: None,
+            rebuild_running: false,
+            rng_state: seed | 1,
+            max_eras: MAX_ERAS,
             #[cfg(test)]
-            planted: None,
+            mutation: None,
             #[cfg(test)]
             passive: false,
             effects: Vec::new(),
@@ -207,19 +207,19 @@ impl<I: Id> Node<I> {
     /// Returns the initial state of a new store's first instance, which is the only voter and
     /// elects itself. Used once per store.
     #[must_use]
-    pub fn founding(me: &I, durability: Durability) -> Durable<I> {
+    pub fn bootstrap_state(me: &I, durability: Durability) -> PersistentState<I> {
         let mut configuration = Configuration {
             term: 1,
             version: 1,
             primary: me.clone(),
             voters: BTreeSet::from([me.clone()]),
             witness: None,
-            sync: Rule::default(),
+            sync: SyncQuorum::default(),
             durability,
             may_be_primary: BTreeSet::from([me.clone()]),
         };
-        configuration.sync.acks = configuration.acks(0);
-        Durable {
+        configuration.sync.acks = configuration.required_acks(0);
+        PersistentState {
             promised: 1,
             coordinator: Some(me.clone()),
             configuration: Some(configuration),
@@ -234,8 +234,8 @@ impl<I: Id> Node<I> {
 
     /// Returns the state that is on disk or in a pending [`Effect::Persist`].
     #[must_use]
-    pub fn durable(&self) -> &Durable<I> {
-        &self.durable
+    pub fn persistent_state(&self) -> &PersistentState<I> {
+        &self.persistent
     }
 
     #[must_use]
@@ -244,13 +244,13 @@ impl<I: Id> Node<I> {
     }
 
     #[must_use]
-    pub fn local(&self) -> &Local<I> {
+    pub fn local_state(&self) -> &LocalState<I> {
         &self.local
     }
 
     /// Returns the committed configuration if this instance is serving as the primary.
     #[must_use]
-    pub fn serving(&self) -> Option<&Configuration<I>> {
+    pub fn serving_configuration(&self) -> Option<&Configuration<I>> {
         match &self.role {
             Role::Primary(primary) => Some(&primary.committed),
             _ => None,
@@ -259,9 +259,9 @@ impl<I: Id> Node<I> {
 
     /// Returns the target of the switchover that this primary is performing.
     #[must_use]
-    pub fn heir(&self) -> Option<&I> {
+    pub fn switchover_target(&self) -> Option<&I> {
         match &self.role {
-            Role::Primary(primary) => primary.handing.as_ref()?.as_ref(),
+            Role::Primary(primary) => primary.switchover.as_ref()?.as_ref(),
             _ => None,
         }
     }
@@ -269,11 +269,11 @@ impl<I: Id> Node<I> {
     /// Returns the synchronous quorum that PostgreSQL must enforce: the primary's, or that of this
     /// candidate's pending proposal.
     #[must_use]
-    pub fn rule(&self) -> Option<&Rule<I>> {
+    pub fn sync_quorum(&self) -> Option<&SyncQuorum<I>> {
         match &self.role {
-            Role::Primary(primary) => Some(&primary.rule),
+            Role::Primary(primary) => Some(&primary.requested_quorum),
             Role::Electing(election) => match &election.phase {
-                Phase::Accepting { configuration, .. } => Some(&configuration.sync),
+                ElectionPhase::Accepting { configuration, .. } => Some(&configuration.sync),
                 _ => None,
             },
             _ => None,
@@ -284,36 +284,36 @@ impl<I: Id> Node<I> {
     /// detection timeout.
     #[must_use]
     pub fn primary(&self, now: Millis) -> Option<&I> {
-        let configuration = self.durable.configuration.as_ref()?;
-        let heard = self
-            .primary_seen
+        let configuration = self.persistent.configuration.as_ref()?;
+        let is_alive = self
+            .last_heartbeat
             .as_ref()
             .is_some_and(|s| s.term == configuration.term)
-            && !self.silent(now);
-        (self.serving().is_some() || heard).then_some(&configuration.primary)
+            && !self.is_primary_silent(now);
+        (self.serving_configuration().is_some() || is_alive).then_some(&configuration.primary)
     }
 
     /// Returns the mode in which PostgreSQL should run.
     #[must_use]
-    pub fn wanted(&self) -> Wanted<I> {
+    pub fn desired_mode(&self) -> DesiredMode<I> {
         match &self.role {
-            _ if self.local == Local::Leading => Wanted::Primary,
-            _ if self.fenced => Wanted::Nothing,
+            _ if self.local == LocalState::Primary => DesiredMode::Primary,
+            _ if self.fenced => DesiredMode::Stopped,
             // The vote must include the WAL end, which is unknown while PostgreSQL starts. Without
             // it, the candidate would have to wait for a more distant voter.
-            _ if self.yields_until.is_some() => Wanted::Primary,
-            _ if self.durable.rebuilding && self.copying => self
-                .durable
+            _ if self.restart_deferred_until.is_some() => DesiredMode::Primary,
+            _ if self.persistent.rebuilding && self.rebuild_running => self
+                .persistent
                 .configuration
                 .as_ref()
-                .map_or(Wanted::CopyOfAnyone, |c| Wanted::Copy(c.primary.clone())),
-            _ if self.durable.rebuilding && self.durable.history.is_empty() => Wanted::CopyOfAnyone,
-            _ => Wanted::Standby,
+                .map_or(DesiredMode::RebuildFromAnyPrimary, |c| DesiredMode::RebuildFrom(c.primary.clone())),
+            _ if self.persistent.rebuilding && self.persistent.history.is_empty() => DesiredMode::RebuildFromAnyPrimary,
+            _ => DesiredMode::Standby,
         }
     }
 
     pub(super) fn persist(&mut self) {
-        self.effects.push(Effect::Persist(self.durable.clone()));
+        self.effects.push(Effect::Persist(self.persistent.clone()));
     }
 
     pub(super) fn send(&mut self, to: &I, message: Message<I>) {
@@ -322,39 +322,39 @@ impl<I: Id> Node<I> {
         }
     }
 
-    pub(super) fn tell(&mut self, story: Story<I>) {
-        self.effects.push(Effect::Tell(story));
+    pub(super) fn report(&mut self, milestone: FailoverMilestone<I>) {
+        self.effects.push(Effect::Report(milestone));
     }
 
     /// Starts to detach. A new reason replaces the previous one, whose requester will retry.
     /// [`DetachReason::Reset`] has no follow-up action, so it never replaces another reason.
-    pub(super) fn cut(&mut self, reason: CutReason<I>) {
-        if !(reason == CutReason::Retreat && self.cut_reason.is_some()) {
-            self.cut_reason = Some(reason);
+    pub(super) fn detach(&mut self, reason: DetachReason<I>) {
+        if !(reason == DetachReason::Reset && self.detach_reason.is_some()) {
+            self.detach_reason = Some(reason);
         }
         // A detach in progress also serves the new reason, because this instance neither follows
         // nor promotes before it completes.
-        if !self.cutting {
-            self.cutting = true;
-            self.effects.push(Effect::Cut);
+        if !self.detaching {
+            self.detaching = true;
+            self.effects.push(Effect::Detach);
         }
     }
 
-    pub(super) fn note_term(&mut self, term: Term) {
+    pub(super) fn observe_term(&mut self, term: Term) {
         self.highest_term = self.highest_term.max(term);
     }
 
     /// Returns the lowest term that is not known to have been promised.
     pub(super) fn next_term(&self) -> Term {
-        self.highest_term.max(self.durable.promised) + 1
+        self.highest_term.max(self.persistent.promised) + 1
     }
 
-    pub(super) fn note_configuration(&mut self, configuration: &Configuration<I>) {
-        self.note_term(configuration.term);
+    pub(super) fn observe_configuration(&mut self, configuration: &Configuration<I>) {
+        self.observe_term(configuration.term);
         if self
             .latest_configuration
             .as_ref()
-            .is_none_or(|l| l.at() < configuration.at())
+            .is_none_or(|l| l.term_version() < configuration.term_version())
         {
             self.latest_configuration = Some(configuration.clone());
         }
@@ -362,31 +362,31 @@ impl<I: Id> Node<I> {
 
     /// Returns whether the primary has been silent for the detection timeout or is known to be
     /// down.
-    pub(super) fn silent(&self, now: Millis) -> bool {
-        let Some(configuration) = &self.durable.configuration else {
+    pub(super) fn is_primary_silent(&self, now: Millis) -> bool {
+        let Some(configuration) = &self.persistent.configuration else {
             return true;
         };
         if configuration.primary == self.me {
             return !matches!(self.role, Role::Primary(_))
                 && self
                     .predecessor_unknown_since
-                    .is_none_or(|since| now >= since + self.timing.detection);
+                    .is_none_or(|since| now >= since + self.timing.detection_timeout);
         }
-        self.known_dead == Some(configuration.term) || now >= self.heard_at + self.timing.detection
+        self.dead_primary_term == Some(configuration.term) || now >= self.last_primary_contact + self.timing.detection_timeout
     }
 
     /// Returns how much longer the primary can stay silent before this instance must act, first to
     /// send its pre-vote and then to run for election. Returns `None` if the primary is already
     /// considered down or is this instance.
     #[must_use]
-    pub fn until_due(&self, now: Millis) -> Option<Millis> {
-        let configuration = self.durable.configuration.as_ref()?;
-        if configuration.primary == self.me || self.silent(now) {
+    pub fn time_until_next_action(&self, now: Millis) -> Option<Millis> {
+        let configuration = self.persistent.configuration.as_ref()?;
+        if configuration.primary == self.me || self.is_primary_silent(now) {
             return None;
         }
-        let dead = self.heard_at + self.timing.detection;
-        let asks = dead.saturating_sub(self.timing.early);
-        Some(if now < asks { asks } else { dead } - now)
+        let timeout_at = self.last_primary_contact + self.timing.detection_timeout;
+        let pre_vote_at = timeout_at.saturating_sub(self.timing.pre_vote_lead);
+        Some(if now < pre_vote_at { pre_vote_at } else { timeout_at } - now)
     }
 
     /// Returns the witness once this eligible standby has missed two heartbeats. Reading the
@@ -394,64 +394,64 @@ impl<I: Id> Node<I> {
     /// primary is considered down. Earlier reads are unnecessary.
     #[must_use]
     pub fn witness_to_read(&self, now: Millis) -> Option<&I> {
-        let configuration = self.durable.configuration.as_ref()?;
-        let follows =
+        let configuration = self.persistent.configuration.as_ref()?;
+        let is_eligible_standby =
             configuration.primary != self.me && configuration.may_be_primary.contains(&self.me);
-        let unheard = now >= self.heard_at + self.timing.heartbeat * 2;
-        (follows && unheard).then_some(configuration.witness.as_ref())?
+        let missed_heartbeats = now >= self.last_primary_contact + self.timing.heartbeat_interval * 2;
+        (is_eligible_standby && missed_heartbeats).then_some(configuration.witness.as_ref())?
     }
 
     /// Returns whether there is direct evidence, as opposed to a timeout, that the primary of
     /// `term` is down. The witness can then vote without waiting for the timeout.
     #[must_use]
-    pub fn knows_dead(&self, term: Term) -> bool {
-        self.known_dead == Some(term)
+    pub fn is_known_dead(&self, term: Term) -> bool {
+        self.dead_primary_term == Some(term)
     }
 
     /// Returns a pseudorandom number below `limit`. The sequence differs between instances.
-    pub(super) fn random_below(&mut self, bound: Millis) -> Millis {
+    pub(super) fn random_below(&mut self, limit: Millis) -> Millis {
         // xorshift64* is good enough for jitter.
-        self.random ^= self.random << 13;
-        self.random ^= self.random >> 7;
-        self.random ^= self.random << 17;
-        self.random.wrapping_mul(0x2545_F491_4F6C_DD1D) % bound.max(1)
+        self.rng_state ^= self.rng_state << 13;
+        self.rng_state ^= self.rng_state >> 7;
+        self.rng_state ^= self.rng_state << 17;
+        self.rng_state.wrapping_mul(0x2545_F491_4F6C_DD1D) % limit.max(1)
     }
 
     /// Returns the end of the local WAL, if it is stable and the instance is not rebuilding.
-    pub(super) fn known_end(&self) -> Option<Lsn> {
-        if self.durable.rebuilding {
+    pub(super) fn known_wal_end(&self) -> Option<Lsn> {
+        if self.persistent.rebuilding {
             return None;
         }
         match &self.local {
-            Local::Standing { end } => Some(*end),
-            Local::Down { end } => *end,
-            Local::Following { .. } | Local::Leading => None,
+            LocalState::Detached { end } => Some(*end),
+            LocalState::Down { end } => *end,
+            LocalState::Following { .. } | LocalState::Primary => None,
         }
     }
 
     /// Returns the recipients of heartbeats: all other current and desired voters.
-    pub(super) fn audience(&self) -> BTreeSet<I> {
-        let mut all = BTreeSet::new();
-        if let Some(configuration) = &self.durable.configuration {
-            all.extend(configuration.voters.iter().cloned());
+    pub(super) fn peers(&self) -> BTreeSet<I> {
+        let mut peers = BTreeSet::new();
+        if let Some(configuration) = &self.persistent.configuration {
+            peers.extend(configuration.voters.iter().cloned());
         }
         if let Role::Primary(primary) = &self.role {
-            all.extend(primary.committed.voters.iter().cloned());
+            peers.extend(primary.committed.voters.iter().cloned());
         }
-        if let Some(wish) = &self.wish {
-            all.extend(wish.voters.iter().cloned());
+        if let Some(desired) = &self.desired {
+            peers.extend(desired.voters.iter().cloned());
         }
-        all.remove(&self.me);
-        all
+        peers.remove(&self.me);
+        peers
     }
 
     /// Starts streaming from `upstream`. Its `history` is persisted before any WAL is received.
-    pub(super) fn follow(&mut self, upstream: &I, history: &History, end: Lsn) {
-        if self.durable.history != *history {
-            self.durable.history.clone_from(history);
+    pub(super) fn follow(&mut self, upstream: &I, history: &EraHistory, end: Lsn) {
+        if self.persistent.history != *history {
+            self.persistent.history.clone_from(history);
             self.persist();
         }
-        self.local = Local::Following {
+        self.local = LocalState::Following {
             upstream: upstream.clone(),
             end,
         };
@@ -459,7 +459,7 @@ impl<I: Id> Node<I> {
     }
 
     /// Returns the newest known configuration, whose voters an election contacts.
-    pub(super) fn basis(&self) -> Option<&Configuration<I>> {
+    pub(super) fn latest_configuration(&self) -> Option<&Configuration<I>> {
         self.latest_configuration.as_ref()
     }
 
@@ -469,20 +469,20 @@ impl<I: Id> Node<I> {
 
     /// Returns whether a candidate is waiting for this instance to catch up.
     #[must_use]
-    pub fn levelling(&self) -> bool {
-        self.levelling.is_some()
+    pub fn is_catching_up(&self) -> bool {
+        self.catch_up_target.is_some()
     }
 
     /// Returns the serving primary's eras, from its latest heartbeat.
     #[must_use]
-    pub fn seen_history(&self) -> Option<&History> {
-        self.primary_seen.as_ref().map(|s| &s.history)
+    pub fn primary_history(&self) -> Option<&EraHistory> {
+        self.last_heartbeat.as_ref().map(|s| &s.history)
     }
 
     /// Returns the last reported progress of the streaming standbys. Empty unless this instance is
     /// the primary.
     #[must_use]
-    pub fn streaming(&self) -> BTreeMap<I, super::message::Streaming> {
+    pub fn streaming_standbys(&self) -> BTreeMap<I, super::message::StandbyProgress> {
         match &self.role {
             Role::Primary(primary) => primary.streaming.clone(),
             _ => BTreeMap::new(),
@@ -490,17 +490,17 @@ impl<I: Id> Node<I> {
     }
 }
 
-impl<I: Id> Node<I> {
+impl<I: VoterId> Node<I> {
     /// Returns whether a mutation test has enabled this bug.
     #[cfg(test)]
-    pub(super) fn errs(&self, mistake: Mistake) -> bool {
-        self.planted == Some(mistake)
+    pub(super) fn has_mutation(&self, mutation: Mutation) -> bool {
+        self.mutation == Some(mutation)
     }
 
     /// Always returns false, because mutations exist only in tests.
     #[cfg(not(test))]
     #[allow(clippy::unused_self)]
-    pub(super) const fn errs(&self, _: Mistake) -> bool {
+    pub(super) const fn errs(&self, _: Mutation) -> bool {
         false
     }
 }

@@ -7,30 +7,30 @@
 //! election begins.
 
 use super::node::Node;
-use super::types::{Id, Millis};
+use super::types::{VoterId, Millis};
 
 /// Further doublings would have no effect, because the promotion timeout caps the round timeout.
-const DOUBLINGS: u32 = 3;
+const MAX_DOUBLINGS: u32 = 3;
 
-impl<I: Id> Node<I> {
+impl<I: VoterId> Node<I> {
     /// Returns the timeout of each election phase before the promotion, including backoff.
-    pub(super) fn round(&self) -> Millis {
-        let round = self.timing.round << self.elections_in_vain;
-        round.min(self.timing.promotion)
+    pub(super) fn round_timeout(&self) -> Millis {
+        let timeout = self.timing.round_timeout << self.failed_elections;
+        timeout.min(self.timing.promotion_timeout)
     }
 
     /// Returns the range of the random retry delay, which is wide enough for one candidate to
     /// finish uncontested.
-    pub(super) fn spread(&self) -> Millis {
-        (self.timing.stagger * 4).max(self.round() / 2)
+    pub(super) fn max_retry_jitter(&self) -> Millis {
+        (self.timing.candidate_stagger * 4).max(self.round_timeout() / 2)
     }
 
-    pub(super) fn note_election_in_vain(&mut self) {
-        self.elections_in_vain = (self.elections_in_vain + 1).min(DOUBLINGS);
+    pub(super) fn record_failed_election(&mut self) {
+        self.failed_elections = (self.failed_elections + 1).min(MAX_DOUBLINGS);
     }
 
     /// Resets the backoff once a primary is serving.
-    pub(super) fn forget_elections_in_vain(&mut self) {
-        self.elections_in_vain = 0;
+    pub(super) fn reset_election_backoff(&mut self) {
+        self.failed_elections = 0;
     }
 }

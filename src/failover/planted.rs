@@ -7,7 +7,7 @@
 /// `DOMICILE_MISTAKE` selects a mutation by its variant name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(not(test), expect(dead_code, reason = "only tests plant them"))]
-pub(super) enum Mistake {
+pub(super) enum Mutation {
     /// A rebuilding voter reports a WAL position.
     RebuildingIsData,
     /// Lagging voters become members of the new quorum.
@@ -56,13 +56,13 @@ pub(super) enum Mistake {
     /// The candidate promotes while the old primary still has leftover processes.
     PromotedBesideRemains,
     /// The old primary runs for election immediately after a switchover.
-    StandsAgain,
+    NoCandidacyHoldoff,
     /// The witness votes without a check that the primary's heartbeats have stopped.
     WitnessNotWatched,
     /// A voter keeps its identity after it loses its volume.
     IdentityKept,
     /// An instance drops the voters of a cluster from which it has not yet received a status.
-    SilenceRemoves,
+    UnseenClusterRemoved,
     /// A voter keeps its identity on a volume that was restored from a snapshot.
-    SnapshotVotes,
+    SnapshotKeepsIdentity,
 }

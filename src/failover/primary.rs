@@ -8,48 +8,48 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::message::{Effect, Message};
 use super::node::Node;
-use super::planted::Mistake;
-use super::role::{Phase, Primary, Role};
-use super::types::{Configuration, Id, Lsn, Millis, Rule, Term};
+use super::planted::Mutation;
+use super::role::{ElectionPhase, PrimaryState, Role};
+use super::types::{Configuration, VoterId, Lsn, Millis, SyncQuorum, Term};
 
 /// The number of recent heartbeats whose send times are retained.
-const REMEMBERED: usize = 64;
+const MAX_TRACKED_HEARTBEATS: usize = 64;
 
-impl<I: Id> Primary<I> {
+impl<I: VoterId> PrimaryState<I> {
     pub(super) fn new(
         committed: Configuration<I>,
         accepted: &BTreeSet<I>,
-        sent: Millis,
+        sent_at: Millis,
         position: Lsn,
     ) -> Self {
         Self {
-            rule: committed.sync.clone(),
-            answered: accepted.iter().map(|v| (v.clone(), sent)).collect(),
+            requested_quorum: committed.sync.clone(),
+            last_acked: accepted.iter().map(|v| (v.clone(), sent_at)).collect(),
             committed,
-            change: None,
-            informed: BTreeSet::new(),
-            sent: BTreeMap::new(),
-            witnessed: (false, 1),
-            seq: 1,
-            due: 0,
+            reconfiguration: None,
+            era_acked_by: BTreeSet::new(),
+            sent_heartbeats: BTreeMap::new(),
+            witness_ack: (false, 1),
+            next_seq: 1,
+            next_heartbeat_at: 0,
             position,
             streaming: BTreeMap::new(),
-            until: 0,
-            challenged: None,
+            lease_expiry: 0,
+            competing_term: None,
             renewal: None,
-            handing: None,
+            switchover: None,
         }
     }
 
     /// Returns the state after PostgreSQL has been promoted. Earlier acknowledgments do not prove
     /// that a peer has persisted the new era.
-    pub(super) fn promoted(&self, start: Lsn) -> Self {
+    pub(super) fn after_promotion(&self, start: Lsn) -> Self {
         Self {
             position: start,
-            informed: BTreeSet::new(),
-            sent: BTreeMap::new(),
-            due: 0,
-            until: 0,
+            era_acked_by: BTreeSet::new(),
+            sent_heartbeats: BTreeMap::new(),
+            next_heartbeat_at: 0,
+            lease_expiry: 0,
             ..self.clone()
         }
     }
@@ -57,45 +57,45 @@ impl<I: Id> Primary<I> {
     /// Adopts a configuration that a majority has accepted.
     pub(super) fn commit(&mut self, new: Configuration<I>) {
         self.committed = new;
-        self.witnessed = (false, self.seq);
-        self.due = 0;
+        self.witness_ack = (false, self.next_seq);
+        self.next_heartbeat_at = 0;
     }
 
     /// Returns whether a heartbeat to the witness justifies a write. It does if the other voters
     /// alone are not renewing the lease, or if the witness lacks the current configuration, which
     /// it needs to recognize the primary's step-down.
     fn needs_witness(&self, me: &I, now: Millis, lease: Millis) -> bool {
-        let others = |c: &Configuration<I>| self.supported(me, now, c, c.witness.as_ref());
-        let mut since = others(&self.committed);
+        let acked_without_witness = |config: &Configuration<I>| self.majority_ack_time(me, now, config, config.witness.as_ref());
+        let mut acked_at = acked_without_witness(&self.committed);
         if let Some(proposed) = self.proposed() {
-            since = since.min(others(proposed));
+            acked_at = acked_at.min(acked_without_witness(proposed));
         }
-        !self.witnessed.0 || now >= since + lease / 2
+        !self.witness_ack.0 || now >= acked_at + lease / 2
     }
 
     /// Returns the latest time since which a majority of `config` has acknowledged this primary.
     /// The lease starts at that time. Acknowledgments from `excluded` are ignored.
-    fn supported(&self, me: &I, now: Millis, of: &Configuration<I>, without: Option<&I>) -> Millis {
-        let mut times: Vec<Millis> = of
+    fn majority_ack_time(&self, me: &I, now: Millis, config: &Configuration<I>, excluded: Option<&I>) -> Millis {
+        let mut times: Vec<Millis> = config
             .voters
             .iter()
             .map(|v| {
                 if v == me {
                     now
-                } else if without == Some(v) {
+                } else if excluded == Some(v) {
                     0
                 } else {
-                    self.answered.get(v).copied().unwrap_or(0)
+                    self.last_acked.get(v).copied().unwrap_or(0)
                 }
             })
             .collect();
         times.sort_unstable_by(|a, b| b.cmp(a));
-        times.get(of.voters.len() / 2).copied().unwrap_or(0)
+        times.get(config.voters.len() / 2).copied().unwrap_or(0)
     }
 }
 
-impl<I: Id> Node<I> {
-    pub(super) fn primary_mut(&mut self) -> Option<&mut Primary<I>> {
+impl<I: VoterId> Node<I> {
+    pub(super) fn primary_mut(&mut self) -> Option<&mut PrimaryState<I>> {
         match &mut self.role {
             Role::Primary(primary) => Some(primary),
             _ => None,
@@ -103,11 +103,11 @@ impl<I: Id> Node<I> {
     }
 
     /// Returns the primary state if this instance is the primary or is being promoted.
-    fn reign(&mut self) -> Option<&mut Primary<I>> {
+    fn primary_or_promoting_mut(&mut self) -> Option<&mut PrimaryState<I>> {
         match &mut self.role {
             Role::Primary(primary) => Some(primary),
             Role::Electing(election) => match &mut election.phase {
-                Phase::Promoting { primary } => Some(primary),
+                ElectionPhase::Promoting { primary } => Some(primary),
                 _ => None,
             },
             _ => None,
@@ -116,10 +116,10 @@ impl<I: Id> Node<I> {
 
     /// Returns whether this instance is the primary or is being promoted, in which case it grants
     /// no votes.
-    pub(super) fn reigns(&self) -> bool {
+    pub(super) fn is_primary_or_promoting(&self) -> bool {
         match &self.role {
             Role::Primary(_) => true,
-            Role::Electing(election) => matches!(election.phase, Phase::Promoting { .. }),
+            Role::Electing(election) => matches!(election.phase, ElectionPhase::Promoting { .. }),
             _ => false,
         }
     }
@@ -137,54 +137,54 @@ impl<I: Id> Node<I> {
         }
         self.send_heartbeats(now);
         self.tick_renewal(now);
-        self.tick_change(now);
+        self.tick_reconfiguration(now);
     }
 
     /// Extends the lease as far as the majority's acknowledgments allow. Returns whether the lease
     /// is still valid.
     pub(super) fn renew_lease(&mut self, now: Millis) -> bool {
-        let lease = if self.errs(Mistake::LeaseTooLong) {
-            self.timing.detection * 2
+        let lease = if self.has_mutation(Mutation::LeaseTooLong) {
+            self.timing.detection_timeout * 2
         } else {
-            self.timing.lease
+            self.timing.lease_duration
         };
         // A sole voter's lease advances on every tick, so small extensions are skipped.
-        let worth = self.timing.heartbeat / 2;
+        let min_extension = self.timing.heartbeat_interval / 2;
         let me = self.me.clone();
-        let Some(primary) = self.reign() else {
+        let Some(primary) = self.primary_or_promoting_mut() else {
             return false;
         };
-        let mut supported = primary.supported(&me, now, &primary.committed, None);
+        let mut acked_at = primary.majority_ack_time(&me, now, &primary.committed, None);
         // Once a configuration has been proposed, an election can be based on either one.
         if let Some(proposed) = primary.proposed() {
-            supported = supported.min(primary.supported(&me, now, proposed, None));
+            acked_at = acked_at.min(primary.majority_ack_time(&me, now, proposed, None));
         }
-        let until = supported + lease;
-        if until > primary.until + worth && now < until {
-            primary.until = until;
-            self.effects.push(Effect::Serve { until });
+        let until = acked_at + lease;
+        if until > primary.lease_expiry + min_extension && now < until {
+            primary.lease_expiry = until;
+            self.effects.push(Effect::ExtendLease { until });
         }
         now < until
     }
 
     pub(super) fn send_heartbeats(&mut self, now: Millis) {
-        let heartbeat = self.timing.heartbeat;
-        let history = self.durable.history.clone();
-        let audience = self.audience();
-        let (me, lease) = (self.me.clone(), self.timing.lease);
-        let wished = self.wish.as_ref().and_then(|w| w.witness.clone());
-        let Some(primary) = self.reign() else {
+        let heartbeat = self.timing.heartbeat_interval;
+        let history = self.persistent.history.clone();
+        let peers = self.peers();
+        let (me, lease) = (self.me.clone(), self.timing.lease_duration);
+        let desired_witness = self.desired.as_ref().and_then(|w| w.witness.clone());
+        let Some(primary) = self.primary_or_promoting_mut() else {
             return;
         };
-        if now < primary.due {
+        if now < primary.next_heartbeat_at {
             return;
         }
-        primary.due = now + heartbeat;
-        let seq = primary.seq;
-        primary.seq += 1;
-        primary.sent.insert(seq, now);
-        while primary.sent.len() > REMEMBERED {
-            primary.sent.pop_first();
+        primary.next_heartbeat_at = now + heartbeat;
+        let seq = primary.next_seq;
+        primary.next_seq += 1;
+        primary.sent_heartbeats.insert(seq, now);
+        while primary.sent_heartbeats.len() > MAX_TRACKED_HEARTBEATS {
+            primary.sent_heartbeats.pop_first();
         }
         let message = Message::Heartbeat {
             configuration: primary.committed.clone(),
@@ -193,21 +193,21 @@ impl<I: Id> Node<I> {
             position: primary.position,
         };
         // Write to the witness only when necessary, so that a healthy store causes no writes.
-        let needed = primary.needs_witness(&me, now, lease);
-        let voting = [Some(&primary.committed), primary.proposed()]
+        let needs_witness = primary.needs_witness(&me, now, lease);
+        let voting_witnesses = [Some(&primary.committed), primary.proposed()]
             .into_iter()
             .flatten()
             .filter_map(|c| c.witness.clone())
             .collect::<BTreeSet<I>>();
-        for peer in audience {
-            let witness = wished.as_ref() == Some(&peer) || voting.contains(&peer);
-            if !witness || (needed && voting.contains(&peer)) {
+        for peer in peers {
+            let is_witness = desired_witness.as_ref() == Some(&peer) || voting_witnesses.contains(&peer);
+            if !is_witness || (needs_witness && voting_witnesses.contains(&peer)) {
                 self.send(&peer, message.clone());
             }
         }
     }
 
-    pub(super) fn on_heard(
+    pub(super) fn on_heartbeat_ack(
         &mut self,
         now: Millis,
         from: I,
@@ -216,39 +216,39 @@ impl<I: Id> Node<I> {
         promised: Term,
         coordinator: Option<&I>,
     ) {
-        self.note_term(promised);
+        self.observe_term(promised);
         let me = self.me.clone();
         // A joining voter's higher promise also triggers a renewal. Otherwise, it could never
         // accept a configuration.
-        let joining = self.wish.as_ref().is_some_and(|w| w.voters.contains(&from));
-        let Some(primary) = self.reign() else {
+        let joining = self.desired.as_ref().is_some_and(|w| w.voters.contains(&from));
+        let Some(primary) = self.primary_or_promoting_mut() else {
             return;
         };
         if term != primary.committed.term {
             return;
         }
         if promised > term && coordinator != Some(&me) {
-            let voter = joining || primary.committed.voters.contains(&from);
-            if voter && primary.challenged.is_none_or(|c| c < promised) {
-                primary.challenged = Some(promised);
+            let is_voter = joining || primary.committed.voters.contains(&from);
+            if is_voter && primary.competing_term.is_none_or(|c| c < promised) {
+                primary.competing_term = Some(promised);
             }
-        } else if let Some(sent) = primary.sent.get(&seq).copied() {
-            primary.informed.insert(from.clone());
-            if primary.committed.witness.as_ref() == Some(&from) && seq >= primary.witnessed.1 {
-                primary.witnessed.0 = true;
+        } else if let Some(sent_at) = primary.sent_heartbeats.get(&seq).copied() {
+            primary.era_acked_by.insert(from.clone());
+            if primary.committed.witness.as_ref() == Some(&from) && seq >= primary.witness_ack.1 {
+                primary.witness_ack.0 = true;
             }
-            let answered = primary.answered.entry(from).or_insert(0);
-            *answered = sent.max(*answered);
+            let last_acked = primary.last_acked.entry(from).or_insert(0);
+            *last_acked = sent_at.max(*last_acked);
         }
         self.tick_primary(now);
     }
 
-    pub(super) fn enforce(&mut self, rule: &Rule<I>) {
+    pub(super) fn enforce_quorum(&mut self, quorum: &SyncQuorum<I>) {
         if let Some(primary) = self.primary_mut()
-            && primary.rule != *rule
+            && primary.requested_quorum != *quorum
         {
-            primary.rule = rule.clone();
-            self.effects.push(Effect::Enforce(rule.clone()));
+            primary.requested_quorum = quorum.clone();
+            self.effects.push(Effect::EnforceQuorum(quorum.clone()));
         }
     }
 }
@@ -259,33 +259,33 @@ mod tests {
     use crate::Durability;
 
     #[test]
-    fn the_witness_is_written_to_only_while_it_is_needed() {
+    fn writes_to_witness_only_when_needed() {
         let configuration = Configuration {
             term: 1,
             version: 2,
             primary: 1_u8,
             voters: BTreeSet::from([1, 2, 9]),
             witness: Some(9),
-            sync: Rule::default(),
+            sync: SyncQuorum::default(),
             durability: Durability::Required,
             may_be_primary: BTreeSet::from([1, 2]),
         };
-        let mut primary = Primary::new(configuration.clone(), &BTreeSet::from([1]), 0, 0);
-        primary.answered.insert(2, 10_000);
-        let needs = |p: &Primary<u8>, now| p.needs_witness(&1, now, 2_000);
-        assert!(needs(&primary, 10_001), "the witness lacks the configuration");
-        primary.witnessed.0 = true;
-        assert!(!needs(&primary, 10_999));
-        assert!(needs(&primary, 11_000), "half of the lease has elapsed");
+        let mut primary = PrimaryState::new(configuration.clone(), &BTreeSet::from([1]), 0, 0);
+        primary.last_acked.insert(2, 10_000);
+        let needs_witness = |p: &PrimaryState<u8>, now| p.needs_witness(&1, now, 2_000);
+        assert!(needs_witness(&primary, 10_001), "the witness lacks the configuration");
+        primary.witness_ack.0 = true;
+        assert!(!needs_witness(&primary, 10_999));
+        assert!(needs_witness(&primary, 11_000), "half of the lease has elapsed");
         // The witness stays necessary while only its acknowledgments renew the lease.
-        primary.answered.insert(9, 11_900);
-        assert!(needs(&primary, 12_000));
-        primary.answered.insert(2, 11_950);
-        assert!(!needs(&primary, 12_000));
+        primary.last_acked.insert(9, 11_900);
+        assert!(needs_witness(&primary, 12_000));
+        primary.last_acked.insert(2, 11_950);
+        assert!(!needs_witness(&primary, 12_000));
         primary.commit(Configuration {
             version: 3,
             ..configuration
         });
-        assert!(needs(&primary, 12_000), "the witness lacks the new configuration");
+        assert!(needs_witness(&primary, 12_000), "the witness lacks the new configuration");
     }
 }

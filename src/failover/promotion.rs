@@ -6,85 +6,85 @@
 
 use std::collections::BTreeSet;
 
-use super::history::History;
-use super::message::{Effect, Message, Story};
-use super::node::{Local, Node};
-use super::planted::Mistake;
-use super::role::{Phase, Primary, Role};
-use super::types::{Configuration, Durability, Id, Lsn, Millis, Rule, Term};
+use super::history::EraHistory;
+use super::message::{Effect, Message, FailoverMilestone};
+use super::node::{LocalState, Node};
+use super::planted::Mutation;
+use super::role::{ElectionPhase, PrimaryState, Role};
+use super::types::{Configuration, Durability, VoterId, Lsn, Millis, SyncQuorum, Term};
 
-impl<I: Id> Node<I> {
-    pub(super) fn propose(&mut self, now: Millis) {
+impl<I: VoterId> Node<I> {
+    pub(super) fn propose_configuration(&mut self, now: Millis) {
         let Role::Electing(election) = &self.role else {
             return;
         };
-        let (Phase::Levelling { level, behind }, term) = (&election.phase, election.term) else {
+        let (ElectionPhase::AwaitingCatchUp { caught_up, lagging }, term) = (&election.phase, election.term) else {
             return;
         };
-        let Some(basis) = self.outcome(election).ok().flatten().map(|o| o.basis) else {
-            return self.give_up(
+        let Some(base) = self.tally_votes(election).ok().flatten().map(|o| o.base) else {
+            return self.abort_election(
                 now,
                 "the votes that this instance collected are no longer valid",
             );
         };
-        let acks = basis.acks(level.len());
-        let mut members = level.clone();
-        let (reign, followers) = &self.followers;
-        if basis.durability == Durability::Required && *reign == basis.term && level.len() >= acks {
+        let acks = base.required_acks(caught_up.len());
+        let mut members = caught_up.clone();
+        let (notice_term, followers) = &self.final_followers;
+        if base.durability == Durability::Required && *notice_term == base.term && caught_up.len() >= acks {
             // As in `carried_over_members`, any later election includes a member that has caught
             // up. Lagging followers are added because the old primary waited only for its
             // successor, and cannot confirm commits until it has restarted. Other lagging voters
             // are left out: they could need hours to catch up, during which no election could
             // succeed without them.
-            members.extend(behind.intersection(followers).cloned());
+            members.extend(lagging.intersection(followers).cloned());
         }
         let configuration = Configuration {
             term,
             version: 1,
             primary: self.me.clone(),
-            sync: Rule { members, acks },
-            ..basis
+            sync: SyncQuorum { members, acks },
+            ..base
         };
-        self.put_forward(now, configuration);
+        self.submit_proposal(now, configuration);
     }
 
-    pub(super) fn put_forward(&mut self, now: Millis, configuration: Configuration<I>) {
+    pub(super) fn submit_proposal(&mut self, now: Millis, configuration: Configuration<I>) {
         // Do not propose after a higher promise, or while one is being made.
-        let own = self.durable.promised == configuration.term
-            && self.durable.coordinator.as_ref() == Some(&self.me)
-            && !self.cutting;
-        if !own {
-            return self.give_up(now, "another election is in progress");
+        let holds_term = self.persistent.promised == configuration.term
+            && self.persistent.coordinator.as_ref() == Some(&self.me)
+            && !self.detaching;
+        if !holds_term {
+            return self.abort_election(now, "another election is in progress");
         }
-        self.note_configuration(&configuration);
-        self.durable.configuration = Some(configuration.clone());
+        self.observe_configuration(&configuration);
+        self.persistent.configuration = Some(configuration.clone());
         self.persist();
         self.effects
-            .push(Effect::Enforce(configuration.sync.clone()));
+            .push(Effect::EnforceQuorum(configuration.sync.clone()));
         self.enter_phase(
             now,
-            Phase::Accepting {
+            ElectionPhase::Accepting {
                 configuration,
                 accepted: BTreeSet::from([self.me.clone()]),
                 enforced: false,
-                sent: now,
+                sent_at: now,
             },
         );
-        self.ask_acceptance(now);
+        self.request_acceptance(now);
     }
 
-    pub(super) fn planned(&self, term: Term) -> History {
+    pub(super) fn planned_history(&self, term: Term) -> EraHistory {
         // Omits recorded eras of which no WAL was received.
-        self.own_copy()
-            .map_or_else(History::new, |own| self.upto(&own, term))
+        self.own_wal()
+            .map_or_else(EraHistory::new, |own_wal| self.history_with_planned_era(&own_wal, term))
     }
 
-    pub(super) fn ask_acceptance(&mut self, now: Millis) {
+    pub(super) fn request_acceptance(&mut self, now: Millis) {
         let Role::Electing(election) = &mut self.role else {
             return;
         };
-        election.asked = now;
-        let Phase::Accepting {
+        election.requested_at = now;
+        let ElectionPhase::Accepting {
             configuration,
             accepted,
             ..
@@ -93,7 +93,7 @@ impl<I: Id> Node<I> {
             return;
         };
         let (configuration, accepted) = (configuration.clone(), accepted.clone());
-        let history = self.planned(configuration.term);
+        let history = self.planned_history(configuration.term);
         for voter in configuration.voters.difference(&accepted) {
             self.send(
                 voter,
@@ -108,30 +108,30 @@ impl<I: Id> Node<I> {
     pub(super) fn on_accepted(&mut self, now: Millis, from: I, term: Term, version: u64) {
         match &mut self.role {
             Role::Electing(election) => {
-                if let Phase::Accepting {
+                if let ElectionPhase::Accepting {
                     configuration,
                     accepted,
                     ..
                 } = &mut election.phase
-                    && configuration.at() == (term, version)
+                    && configuration.term_version() == (term, version)
                 {
                     accepted.insert(from);
                     self.try_promote(now);
                 }
             }
-            Role::Primary(_) => self.on_change_accepted(now, from, term, version),
+            Role::Primary(_) => self.on_reconfiguration_accepted(now, from, term, version),
             _ => {}
         }
     }
 
-    pub(super) fn election_enforced(&mut self, now: Millis, rule: &Rule<I>) {
+    pub(super) fn on_proposed_quorum_enforced(&mut self, now: Millis, quorum: &SyncQuorum<I>) {
         if let Role::Electing(election) = &mut self.role
-            && let Phase::Accepting {
+            && let ElectionPhase::Accepting {
                 configuration,
                 enforced,
                 ..
             } = &mut election.phase
-            && configuration.sync == *rule
+            && configuration.sync == *quorum
         {
             *enforced = true;
             self.try_promote(now);
@@ -142,61 +142,61 @@ impl<I: Id> Node<I> {
         let Role::Electing(election) = &self.role else {
             return;
         };
-        let Phase::Accepting {
+        let ElectionPhase::Accepting {
             configuration,
             accepted,
             enforced,
-            sent,
+            sent_at,
         } = &election.phase
         else {
             return;
         };
-        let ruled = *enforced || self.errs(Mistake::PromotedUnruled);
-        let half =
-            self.errs(Mistake::HalfIsEnough) && accepted.len() * 2 >= configuration.voters.len();
-        if !ruled || !(configuration.majority(accepted) || half) {
+        let quorum_enforced = *enforced || self.has_mutation(Mutation::PromotedUnruled);
+        let half_suffices =
+            self.has_mutation(Mutation::HalfIsEnough) && accepted.len() * 2 >= configuration.voters.len();
+        if !quorum_enforced || !(configuration.is_majority(accepted) || half_suffices) {
             return;
         }
         // Leftover processes of the old primary may still serve clients. Wait for its step-down
         // notice, or until its lease has certainly expired.
-        if self.is_ending(now) && !self.errs(Mistake::PromotedBesideRemains) {
+        if self.is_old_primary_stopping(now) && !self.has_mutation(Mutation::PromotedBesideRemains) {
             return;
         }
-        let still = self.durable.promised == configuration.term
-            && self.durable.coordinator.as_ref() == Some(&self.me)
-            && !self.cutting;
-        if !still && !self.errs(Mistake::PromotedAfterHigherVote) {
-            return self.give_up(now, "another election is in progress");
+        let holds_term = self.persistent.promised == configuration.term
+            && self.persistent.coordinator.as_ref() == Some(&self.me)
+            && !self.detaching;
+        if !holds_term && !self.has_mutation(Mutation::PromotedAfterHigherVote) {
+            return self.abort_election(now, "another election is in progress");
         }
-        let mut primary = Primary::new(configuration.clone(), accepted, *sent, 0);
-        primary.due = sent + self.timing.heartbeat;
+        let mut primary = PrimaryState::new(configuration.clone(), accepted, *sent_at, 0);
+        primary.next_heartbeat_at = sent_at + self.timing.heartbeat_interval;
         let term = configuration.term;
-        self.tell(Story::Elected { term });
+        self.report(FailoverMilestone::Elected { term });
         // The era must be on disk before its first WAL record is written.
-        self.durable.history = self.planned(term);
+        self.persistent.history = self.planned_history(term);
         self.persist();
         self.enter_phase(
             now,
-            Phase::Promoting {
+            ElectionPhase::Promoting {
                 primary: Box::new(primary),
             },
         );
-        self.local = Local::Leading;
+        self.local = LocalState::Primary;
         // The lease must apply as soon as PostgreSQL can accept writes, which is before the first
         // heartbeat.
         self.renew_lease(now);
         self.effects.push(Effect::Promote);
     }
 
-    pub(super) fn tick_promotion(&mut self, now: Millis, since: Millis) {
-        if now >= since + self.timing.promotion {
+    pub(super) fn tick_promotion(&mut self, now: Millis, started_at: Millis) {
+        if now >= started_at + self.timing.promotion_timeout {
             // Otherwise, a hung disk on this instance would block the election of a healthy one.
-            self.give_up(now, "the promotion of this instance timed out");
+            self.abort_election(now, "the promotion of this instance timed out");
         } else if self.renew_lease(now) {
             self.send_heartbeats(now);
         } else {
             // The lease has expired, so the voters may be electing another instance.
-            self.give_up(now, "no majority of voters responded during the promotion");
+            self.abort_election(now, "no majority of voters responded during the promotion");
         }
     }
 
@@ -204,12 +204,12 @@ impl<I: Id> Node<I> {
         let Role::Electing(election) = &self.role else {
             return;
         };
-        let Phase::Promoting { primary } = &election.phase else {
+        let ElectionPhase::Promoting { primary } = &election.phase else {
             return;
         };
-        let primary = primary.promoted(start);
+        let primary = primary.after_promotion(start);
         let term = primary.committed.term;
-        if let Some(era) = self.durable.history.last_mut()
+        if let Some(era) = self.persistent.history.last_mut()
             && era.term == term
         {
             era.timeline = timeline;
@@ -217,17 +217,17 @@ impl<I: Id> Node<I> {
         }
         self.persist();
         self.role = Role::Primary(Box::new(primary));
-        self.known_dead = None;
-        self.successor = None;
-        self.farewell = None;
-        self.ending = None;
-        self.suspected = None;
-        self.forget_elections_in_vain();
-        self.tell(Story::Promoted { term });
+        self.dead_primary_term = None;
+        self.holdoff = None;
+        self.step_down_notice = None;
+        self.stopping_primary = None;
+        self.suspicion = None;
+        self.reset_election_backoff();
+        self.report(FailoverMilestone::Promoted { term });
         self.tick_primary(now);
         if self.fenced {
             // An administrator fenced this instance during the promotion.
-            self.hand_over(now, None);
+            self.start_switchover(now, None);
         }
     }
 
@@ -235,34 +235,34 @@ impl<I: Id> Node<I> {
 
     /// Promotes this instance at an administrator's request, regardless of the WAL on other
     /// instances (rule 11). It becomes the only voter, and the other instances rejoin.
-    pub(super) fn accept_loss(&mut self, now: Millis) {
-        let whole = matches!(self.local, Local::Standing { .. } | Local::Following { .. });
-        if matches!(self.role, Role::Primary(_)) || self.durable.configuration.is_none() || !whole {
+    pub(super) fn force_promotion(&mut self, now: Millis) {
+        let is_standby = matches!(self.local, LocalState::Detached { .. } | LocalState::Following { .. });
+        if matches!(self.role, Role::Primary(_)) || self.persistent.configuration.is_none() || !is_standby {
             return;
         }
         // Even a data directory that is marked as rebuilding is used, because no other is left.
-        self.durable.rebuilding = false;
+        self.persistent.rebuilding = false;
         // Jump well past the term of any election that this instance may have missed.
-        let term = self.highest_term.max(self.durable.promised) + 1_000;
+        let term = self.highest_term.max(self.persistent.promised) + 1_000;
         // No votes are requested from other instances.
         self.begin_election(now, term, true);
     }
 
-    pub(super) fn propose_alone(&mut self, now: Millis) {
-        let (Role::Electing(election), Some(basis)) =
-            (&self.role, self.durable.configuration.clone())
+    pub(super) fn propose_as_sole_voter(&mut self, now: Millis) {
+        let (Role::Electing(election), Some(base)) =
+            (&self.role, self.persistent.configuration.clone())
         else {
             return;
         };
-        if self.own_copy().is_none() {
-            return self.give_up(now, "the data directory of this instance is incomplete");
+        if self.own_wal().is_none() {
+            return self.abort_election(now, "the data directory of this instance is incomplete");
         }
         // The accepted configuration may predate a policy change that permits this instance.
-        let wished = self.wish.as_ref();
-        let permitted = basis.may_be_primary.contains(&self.me)
-            || wished.is_some_and(|w| w.may_be_primary.contains(&self.me));
-        if !permitted || self.barred(&self.me) {
-            return self.give_up(
+        let desired = self.desired.as_ref();
+        let permitted = base.may_be_primary.contains(&self.me)
+            || desired.is_some_and(|d| d.may_be_primary.contains(&self.me));
+        if !permitted || self.is_barred(&self.me) {
+            return self.abort_election(
                 now,
                 "the residency policy does not permit this instance to be the primary",
             );
@@ -274,12 +274,12 @@ impl<I: Id> Node<I> {
             voters: BTreeSet::from([self.me.clone()]),
             witness: None,
             may_be_primary: BTreeSet::from([self.me.clone()]),
-            ..basis
+            ..base
         };
-        configuration.sync = Rule {
+        configuration.sync = SyncQuorum {
             members: BTreeSet::new(),
-            acks: configuration.acks(0),
+            acks: configuration.required_acks(0),
         };
-        self.put_forward(now, configuration);
+        self.submit_proposal(now, configuration);
     }
 }

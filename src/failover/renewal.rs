@@ -7,75 +7,75 @@ use std::collections::BTreeSet;
 
 use super::message::Message;
 use super::node::Node;
-use super::planted::Mistake;
-use super::role::{Renewal, Role};
-use super::types::{Configuration, Id, Millis, Term};
+use super::planted::Mutation;
+use super::role::{TermRenewal, Role};
+use super::types::{Configuration, VoterId, Millis, Term};
 
-impl<I: Id> Node<I> {
+impl<I: VoterId> Node<I> {
     pub(super) fn tick_renewal(&mut self, now: Millis) {
         let Role::Primary(primary) = &self.role else {
             return;
         };
         if let Some(renewal) = &primary.renewal {
-            if now >= renewal.since + self.timing.round {
+            if now >= renewal.started_at + self.timing.round_timeout {
                 // Any voter that rejected the renewal has reported its higher term by now.
-                let next = self.highest_term;
+                let highest_term = self.highest_term;
                 if let Some(primary) = self.primary_mut() {
                     primary.renewal = None;
-                    primary.challenged = Some(next);
+                    primary.competing_term = Some(highest_term);
                 }
-            } else if now >= renewal.asked + self.timing.retry {
-                self.ask_renewal(now);
+            } else if now >= renewal.requested_at + self.timing.retry_interval {
+                self.request_renewal(now);
             }
             return;
         }
-        let Some(challenged) = primary.challenged else {
+        let Some(competing_term) = primary.competing_term else {
             return;
         };
-        if primary.handing.is_some() || self.cutting {
+        if primary.switchover.is_some() || self.detaching {
             return;
         }
-        self.drop_unsent_change();
-        let term = challenged.max(self.highest_term).max(self.durable.promised) + 1;
-        self.note_term(term);
-        self.durable.promised = term;
-        self.durable.coordinator = Some(self.me.clone());
+        self.cancel_unproposed_reconfiguration();
+        let term = competing_term.max(self.highest_term).max(self.persistent.promised) + 1;
+        self.observe_term(term);
+        self.persistent.promised = term;
+        self.persistent.coordinator = Some(self.me.clone());
         self.persist();
         let me = self.me.clone();
         if let Some(primary) = self.primary_mut() {
-            primary.challenged = None;
-            primary.renewal = Some(Renewal {
+            primary.competing_term = None;
+            primary.renewal = Some(TermRenewal {
                 term,
                 votes: BTreeSet::from([me.clone()]),
                 proposed: None,
                 accepted: BTreeSet::from([me]),
-                since: now,
-                asked: now,
+                started_at: now,
+                requested_at: now,
             });
         }
-        self.ask_renewal(now);
+        self.request_renewal(now);
     }
 
-    fn ask_renewal(&mut self, now: Millis) {
-        let at = self.durable.at();
-        let audience = self.audience();
+    fn request_renewal(&mut self, now: Millis) {
+        let term_version = self.persistent.term_version();
+        let peers = self.peers();
         let Some(renewal) = self.primary_mut().and_then(|p| p.renewal.as_mut()) else {
             return;
         };
-        renewal.asked = now;
+        renewal.requested_at = now;
         let term = renewal.term;
         let (missing, message) = match &renewal.proposed {
             None => (
-                audience.difference(&renewal.votes).cloned().collect(),
+                peers.difference(&renewal.votes).cloned().collect(),
                 Message::RequestVote {
                     term,
-                    renewal: Some(at),
-                    farewell: None,
-                    ending: None,
+                    renewal: Some(term_version),
+                    stopped_term: None,
+                    stopping_term: None,
                 },
             ),
             Some(configuration) => (
-                audience
+                peers
                     .difference(&renewal.accepted)
                     .cloned()
                     .collect::<Vec<I>>(),
@@ -97,8 +97,8 @@ impl<I: Id> Node<I> {
         term: Term,
         configuration: Option<Configuration<I>>,
     ) {
-        let at = self.durable.at();
-        if configuration.is_some_and(|c| c.at() > at) {
+        let term_version = self.persistent.term_version();
+        if configuration.is_some_and(|c| c.term_version() > term_version) {
             return self.step_down(now, "another instance was elected", false);
         }
         let Some(primary) = self.primary_mut() else {
@@ -106,7 +106,7 @@ impl<I: Id> Node<I> {
         };
         let (old, new) = (
             primary.committed.clone(),
-            primary.change.as_ref().map(|c| c.to.clone()),
+            primary.reconfiguration.as_ref().map(|c| c.target.clone()),
         );
         let Some(renewal) = primary.renewal.as_mut() else {
             return;
@@ -116,8 +116,8 @@ impl<I: Id> Node<I> {
         }
         renewal.votes.insert(from);
         let votes = renewal.votes.clone();
-        let enough = old.majority(&votes) && new.is_none_or(|n| n.majority(&votes));
-        if enough {
+        let has_majorities = old.is_majority(&votes) && new.is_none_or(|n| n.is_majority(&votes));
+        if has_majorities {
             self.propose_renewal(now);
         }
     }
@@ -126,19 +126,19 @@ impl<I: Id> Node<I> {
     /// counts as that configuration, because a majority may already have accepted it. The enforced
     /// quorum satisfies both until the renewal is accepted.
     fn propose_renewal(&mut self, now: Millis) {
-        let Some(highest) = self.durable.configuration.clone() else {
+        let Some(latest) = self.persistent.configuration.clone() else {
             return;
         };
         let me = self.me.clone();
-        let hasty = self.errs(Mistake::RenewalWithoutJointRule);
-        let streaming: BTreeSet<I> = self.streaming().into_keys().collect();
+        let skip_joint_quorum = self.has_mutation(Mutation::RenewalWithoutJointRule);
+        let streaming: BTreeSet<I> = self.streaming_standbys().into_keys().collect();
         let Some(renewal) = self.primary_mut().and_then(|p| p.renewal.as_mut()) else {
             return;
         };
-        let mut highest = highest;
-        if hasty && streaming.len() >= highest.sync.acks {
-            highest.sync.members = highest
-                .copies()
+        let mut latest = latest;
+        if skip_joint_quorum && streaming.len() >= latest.sync.acks {
+            latest.sync.members = latest
+                .data_voters()
                 .filter(|v| streaming.contains(*v))
                 .cloned()
                 .collect();
@@ -149,18 +149,18 @@ impl<I: Id> Node<I> {
             // was a candidate.
             version: 2,
             primary: me,
-            ..highest
+            ..latest
         };
         renewal.proposed = Some(configuration.clone());
-        self.note_configuration(&configuration);
-        self.durable.configuration = Some(configuration);
+        self.observe_configuration(&configuration);
+        self.persistent.configuration = Some(configuration);
         self.persist();
-        self.ask_renewal(now);
+        self.request_renewal(now);
     }
 
     /// Records that `from` accepted the renewal. Returns false if `term_version` does not identify
     /// a proposed renewal.
-    pub(super) fn renewal_accepted(&mut self, now: Millis, from: &I, at: (Term, u64)) -> bool {
+    pub(super) fn on_renewal_accepted(&mut self, now: Millis, from: &I, term_version: (Term, u64)) -> bool {
         let Some(primary) = self.primary_mut() else {
             return false;
         };
@@ -168,17 +168,17 @@ impl<I: Id> Node<I> {
         let Some(renewal) = primary.renewal.as_mut() else {
             return false;
         };
-        let Some(new) = renewal.proposed.clone().filter(|p| p.at() == at) else {
+        let Some(new) = renewal.proposed.clone().filter(|p| p.term_version() == term_version) else {
             return false;
         };
         renewal.accepted.insert(from.clone());
-        if old.majority(&renewal.accepted) && new.majority(&renewal.accepted) {
+        if old.is_majority(&renewal.accepted) && new.is_majority(&renewal.accepted) {
             primary.renewal = None;
-            primary.change = None;
+            primary.reconfiguration = None;
             // Late acknowledgments of the old term's heartbeats must not count for the new term.
-            primary.sent.clear();
+            primary.sent_heartbeats.clear();
             primary.commit(new.clone());
-            self.enforce(&new.sync);
+            self.enforce_quorum(&new.sync);
             self.send_heartbeats(now);
         }
         true

@@ -4,12 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::message::{Copy, Streaming};
-use super::types::{Configuration, Id, Lsn, Millis, Rule, Term};
+use super::message::{WalState, StandbyProgress};
+use super::types::{Configuration, VoterId, Lsn, Millis, SyncQuorum, Term};
 
 /// The current role of an instance in the protocol.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Role<I: Id> {
+pub enum Role<I: VoterId> {
     /// Responds to candidates and follows the primary.
     Voter,
     /// Checks whether it could win an election.
@@ -18,46 +18,46 @@ pub enum Role<I: Id> {
         term: Term,
         /// The voters that have granted the pre-vote.
         granted: BTreeSet<I>,
-        since: Millis,
+        started_at: Millis,
         /// When the requests were last sent.
-        asked: Millis,
+        requested_at: Millis,
     },
     /// Runs for election.
     Electing(Box<Election<I>>),
     /// Serves as the primary.
-    Primary(Box<Primary<I>>),
+    Primary(Box<PrimaryState<I>>),
 }
 
 /// A vote that a candidate has received.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Ballot<I: Id> {
+pub struct ReceivedVote<I: VoterId> {
     /// The voter's WAL, or `None` if its position is unknown or must be ignored.
-    pub copy: Option<Copy>,
+    pub wal: Option<WalState>,
     /// The latest configuration that the voter has accepted.
     pub configuration: Option<Configuration<I>>,
 }
 
 /// The phases of an election.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Phase<I: Id> {
+pub enum ElectionPhase<I: VoterId> {
     /// The candidate collects votes.
     Voting {
         /// When the candidate first had enough votes.
-        enough: Option<Millis>,
+        quorum_reached_at: Option<Millis>,
     },
     /// The candidate streams the WAL that it lacks.
-    Catching {
+    FetchingWal {
         /// The voter with the most recent WAL.
         source: I,
         /// The end of that voter's WAL.
         end: Lsn,
     },
     /// The candidate waits for lagging voters to catch up.
-    Levelling {
+    AwaitingCatchUp {
         /// The voters that have caught up.
-        level: BTreeSet<I>,
+        caught_up: BTreeSet<I>,
         /// The voters that were behind and are able to catch up.
-        behind: BTreeSet<I>,
+        lagging: BTreeSet<I>,
     },
     /// The candidate waits for a majority to accept its proposal, and for PostgreSQL to enforce the
     /// new quorum.
@@ -69,83 +69,83 @@ pub enum Phase<I: Id> {
         /// Whether PostgreSQL enforces the proposed quorum.
         enforced: bool,
         /// When the proposal was first sent.
-        sent: Millis,
+        sent_at: Millis,
     },
     /// PostgreSQL is being promoted. On a busy machine this outlasts a lease, so the candidate
     /// already renews the lease.
     Promoting {
         /// The state with which this instance will serve.
-        primary: Box<Primary<I>>,
+        primary: Box<PrimaryState<I>>,
     },
 }
 
 /// The state of an election in which this instance is the candidate.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Election<I: Id> {
+pub struct Election<I: VoterId> {
     pub term: Term,
     /// The votes received, including the candidate's own.
-    pub votes: BTreeMap<I, Ballot<I>>,
-    pub phase: Phase<I>,
-    pub since: Millis,
+    pub votes: BTreeMap<I, ReceivedVote<I>>,
+    pub phase: ElectionPhase<I>,
+    pub phase_started_at: Millis,
     /// When requests were last sent to the voters that have not responded.
-    pub asked: Millis,
+    pub requested_at: Millis,
     /// The term whose primary notified this instance directly that it has stopped or is stopping.
-    pub farewell: Option<Term>,
+    pub step_down_term: Option<Term>,
     /// Whether this is a forced promotion (rule 11).
-    pub accept_loss: bool,
+    pub accept_data_loss: bool,
 }
 
-impl<I: Id> Election<I> {
+impl<I: VoterId> Election<I> {
     /// Returns the voter from which the candidate is fetching WAL, and the WAL state in its vote.
-    pub(super) fn catching(&self) -> Option<(&I, &Copy)> {
-        let Phase::Catching { source, .. } = &self.phase else {
+    pub(super) fn wal_source(&self) -> Option<(&I, &WalState)> {
+        let ElectionPhase::FetchingWal { source, .. } = &self.phase else {
             return None;
         };
-        let copy = self.votes.get(source)?.copy.as_ref()?;
-        Some((source, copy))
+        let wal = self.votes.get(source)?.wal.as_ref()?;
+        Some((source, wal))
     }
 }
 
 /// The in-memory state of a serving primary.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Primary<I: Id> {
+pub struct PrimaryState<I: VoterId> {
     /// The latest configuration that a majority has accepted.
     pub committed: Configuration<I>,
     /// The reconfiguration in progress.
-    pub change: Option<Change<I>>,
+    pub reconfiguration: Option<Reconfiguration<I>>,
     /// For each voter, the send time of the latest message that it acknowledged.
-    pub answered: BTreeMap<I, Millis>,
+    pub last_acked: BTreeMap<I, Millis>,
     /// The peers that have acknowledged a heartbeat of this era, and therefore have the era in
     /// their history.
-    pub informed: BTreeSet<I>,
+    pub era_acked_by: BTreeSet<I>,
     /// The send times of recent heartbeats, by sequence number.
-    pub sent: BTreeMap<u64, Millis>,
+    pub sent_heartbeats: BTreeMap<u64, Millis>,
     /// Whether the witness has acknowledged a heartbeat with the committed configuration, and the
     /// sequence number of the first heartbeat that carries it.
-    pub witnessed: (bool, u64),
+    pub witness_ack: (bool, u64),
     /// The sequence number of the next heartbeat.
-    pub seq: u64,
-    pub due: Millis,
+    pub next_seq: u64,
+    pub next_heartbeat_at: Millis,
     /// The last reported end of the WAL.
     pub position: Lsn,
     /// The last reported progress of the streaming standbys.
-    pub streaming: BTreeMap<I, Streaming>,
+    pub streaming: BTreeMap<I, StandbyProgress>,
     /// The expiry time in the latest lease extension.
-    pub until: Millis,
+    pub lease_expiry: Millis,
     /// A higher term that a voter has promised to another candidate. Triggers a renewal.
-    pub challenged: Option<Term>,
+    pub competing_term: Option<Term>,
     /// The term renewal in progress.
-    pub renewal: Option<Renewal<I>>,
+    pub renewal: Option<TermRenewal<I>>,
     /// Set during the clean shutdown of a switchover. The inner value is the target, if there is
     /// one.
-    pub handing: Option<Option<I>>,
+    pub switchover: Option<Option<I>>,
     /// The quorum that PostgreSQL was last instructed to enforce.
-    pub rule: Rule<I>,
+    pub requested_quorum: SyncQuorum<I>,
 }
 
 /// The state of a term renewal, in which the primary raises its own term (rule 9).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Renewal<I: Id> {
+pub struct TermRenewal<I: VoterId> {
     /// The new term.
     pub term: Term,
     /// The voters that have promised the new term.
@@ -154,39 +154,39 @@ pub struct Renewal<I: Id> {
     pub proposed: Option<Configuration<I>>,
     /// The voters that have accepted the proposal.
     pub accepted: BTreeSet<I>,
-    pub since: Millis,
+    pub started_at: Millis,
     /// When the requests were last sent.
-    pub asked: Millis,
+    pub requested_at: Millis,
 }
 
-impl<I: Id> Primary<I> {
+impl<I: VoterId> PrimaryState<I> {
     /// Returns the configuration that has been proposed but not yet committed.
     pub(super) fn proposed(&self) -> Option<&Configuration<I>> {
         let renewal = self.renewal.as_ref().and_then(|r| r.proposed.as_ref());
         renewal.or_else(|| {
-            self.change
+            self.reconfiguration
                 .as_ref()
-                .filter(|c| matches!(c.stage, Stage::Accepting { .. }))
-                .map(|c| &c.to)
+                .filter(|c| matches!(c.stage, ReconfigurationStage::Accepting { .. }))
+                .map(|c| &c.target)
         })
     }
 }
 
 /// A configuration change in progress (rule 5).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Change<I: Id> {
-    pub to: Configuration<I>,
-    pub stage: Stage<I>,
+pub struct Reconfiguration<I: VoterId> {
+    pub target: Configuration<I>,
+    pub stage: ReconfigurationStage<I>,
     /// When the reconfiguration began or entered the flushing stage.
-    pub since: Millis,
+    pub started_at: Millis,
 }
 
 /// The stages of a reconfiguration.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Stage<I: Id> {
+pub enum ReconfigurationStage<I: VoterId> {
     /// Waiting for PostgreSQL to enforce this joint quorum, which implies both the old and the new
     /// one.
-    Joint(Rule<I>),
+    EnforcingJoint(SyncQuorum<I>),
     /// Waiting for the members of the new quorum to flush up to this position.
     Flushing(Lsn),
     /// Waiting for the voters to accept the proposal.
@@ -194,6 +194,6 @@ pub enum Stage<I: Id> {
         /// The voters that have accepted it.
         accepted: BTreeSet<I>,
         /// When the proposal was last sent to the other voters.
-        asked: Millis,
+        requested_at: Millis,
     },
 }

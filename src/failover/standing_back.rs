@@ -5,68 +5,68 @@
 //! hold-off lasts while the successor responds, and at most for the promotion timeout. It ends when
 //! the successor is known to be down, and does not keep this instance from voting.
 
-use super::message::{Message, Story};
+use super::message::{Message, FailoverMilestone};
 use super::node::Node;
-use super::planted::Mistake;
-use super::types::{Id, Millis};
+use super::planted::Mutation;
+use super::types::{VoterId, Millis};
 
 /// The state of a hold-off in favor of the switchover target.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Successor<I: Id> {
-    id: I,
+pub(super) struct CandidacyHoldoff<I: VoterId> {
+    successor: I,
     /// When the successor last sent a message.
-    heard_at: Millis,
+    last_contact: Millis,
     /// When the last liveness probe was sent.
-    asked_at: Millis,
-    until: Millis,
+    last_probe: Millis,
+    deadline: Millis,
     /// Whether this instance has reported that the hold-off is delaying its candidacy.
-    told: bool,
+    reported: bool,
 }
 
-impl<I: Id> Node<I> {
+impl<I: VoterId> Node<I> {
     /// Leaves the election to `successor`.
-    pub(super) fn begin_standing_back(&mut self, now: Millis, successor: I, heard_at: Millis) {
-        if self.errs(Mistake::StandsAgain) {
+    pub(super) fn begin_holdoff(&mut self, now: Millis, successor: I, last_contact: Millis) {
+        if self.has_mutation(Mutation::NoCandidacyHoldoff) {
             return;
         }
-        self.successor = Some(Successor {
-            id: successor,
-            heard_at,
-            asked_at: 0,
-            until: now + self.timing.promotion,
-            told: false,
+        self.holdoff = Some(CandidacyHoldoff {
+            successor,
+            last_contact,
+            last_probe: 0,
+            deadline: now + self.timing.promotion_timeout,
+            reported: false,
         });
     }
 
     /// Probes the successor until the hold-off ends. The probe is a pre-vote, because it changes no
     /// state and every version responds to it.
-    pub(super) fn tick_standing_back(&mut self, now: Millis) {
-        let Some(successor) = &self.successor else {
+    pub(super) fn tick_holdoff(&mut self, now: Millis) {
+        let Some(holdoff) = &self.holdoff else {
             return;
         };
-        let silent = now >= successor.heard_at + self.timing.detection;
-        if silent || now >= successor.until || self.barred(&successor.id) {
-            self.successor = None;
+        let silent = now >= holdoff.last_contact + self.timing.detection_timeout;
+        if silent || now >= holdoff.deadline || self.is_barred(&holdoff.successor) {
+            self.holdoff = None;
             return;
         }
-        if now < successor.asked_at + self.timing.heartbeat {
+        if now < holdoff.last_probe + self.timing.heartbeat_interval {
             return;
         }
-        let (to, term) = (successor.id.clone(), self.next_term());
-        if let Some(successor) = &mut self.successor {
-            successor.asked_at = now;
+        let (to, term) = (holdoff.successor.clone(), self.next_term());
+        if let Some(holdoff) = &mut self.holdoff {
+            holdoff.last_probe = now;
         }
         self.send(&to, Message::PreVote { term });
     }
 
     /// Returns whether the hold-off prevents a candidacy that is due, and reports this the first
     /// time.
-    pub(super) fn stands_back(&mut self) -> bool {
-        let Some(successor) = &mut self.successor else {
+    pub(super) fn check_holdoff(&mut self) -> bool {
+        let Some(holdoff) = &mut self.holdoff else {
             return false;
         };
-        if !std::mem::replace(&mut successor.told, true) {
-            self.tell(Story::Stuck(
+        if !std::mem::replace(&mut holdoff.reported, true) {
+            self.report(FailoverMilestone::Blocked(
                 "the switchover target has not been elected yet",
             ));
         }
@@ -74,14 +74,14 @@ impl<I: Id> Node<I> {
     }
 
     /// Records the contact if `from` is the successor.
-    pub(super) fn note_successor_alive(&mut self, now: Millis, from: &I) {
-        if let Some(successor) = self.successor.as_mut().filter(|s| s.id == *from) {
-            successor.heard_at = now;
+    pub(super) fn record_successor_contact(&mut self, now: Millis, from: &I) {
+        if let Some(holdoff) = self.holdoff.as_mut().filter(|s| s.successor == *from) {
+            holdoff.last_contact = now;
         }
     }
 
     /// Ends the hold-off if `peer`, which is down, is the successor.
-    pub(super) fn note_successor_dead(&mut self, peer: &I) {
-        self.successor.take_if(|successor| successor.id == *peer);
+    pub(super) fn cancel_holdoff_for(&mut self, peer: &I) {
+        self.holdoff.take_if(|holdoff| holdoff.successor == *peer);
     }
 }

@@ -1,42 +1,42 @@
 //! [`Node::step`], the entry point of the state machine, which dispatches each event to its
 //! handler.
 
-use super::history::newest;
+use super::history::newest_eras;
 use super::message::{Effect, Event, Message};
 use super::node::Node;
 use super::role::Role;
-use super::types::{Id, Millis};
+use super::types::{VoterId, Millis};
 
-impl<I: Id> Node<I> {
+impl<I: VoterId> Node<I> {
     /// Processes one event and returns the effects to execute, in order.
     #[must_use]
     pub fn step(&mut self, now: Millis, event: Event<I>) -> Vec<Effect<I>> {
         match event {
             Event::Tick => {}
             Event::Message { from, message } => self.on_message(now, from, message),
-            Event::Dead(peer) => self.on_dead(now, &peer),
-            Event::Standby { end } => self.on_standby(end),
-            Event::Received { from, end } => self.on_received(&from, end),
-            Event::Cut { end } => self.on_cut(now, end),
-            Event::Enforced { rule, position } => self.on_enforced(now, &rule, position),
+            Event::PeerDown(peer) => self.on_peer_down(now, &peer),
+            Event::StandbyStarted { end } => self.on_standby_started(end),
+            Event::WalReceived { from, end } => self.on_wal_received(&from, end),
+            Event::Detached { end } => self.on_detached(now, end),
+            Event::QuorumEnforced { quorum, position } => self.on_quorum_enforced(now, &quorum, position),
             Event::Promoted { timeline, start } => self.on_promoted(now, timeline, start),
-            Event::Standbys {
+            Event::ReplicationStatus {
                 position,
                 streaming,
-            } => self.on_standbys(now, position, streaming),
+            } => self.on_replication_status(now, position, streaming),
             Event::Rebuilt { history } => self.on_rebuilt(history),
-            Event::Lost { wiped } => self.on_lost(now, wiped),
-            Event::Stranded => self.rebuild(),
-            Event::Wish(wish) => self.wish = Some(wish),
-            Event::HandOver(to) => self.hand_over(now, to.as_ref()),
-            Event::Stopped { end } => self.on_stopped(now, end),
+            Event::PostgresLost { wiped } => self.on_postgres_lost(now, wiped),
+            Event::StreamingRejected => self.start_rebuild(),
+            Event::SpecChanged(desired) => self.desired = Some(desired),
+            Event::Switchover(target) => self.start_switchover(now, target.as_ref()),
+            Event::StoppedCleanly { end } => self.on_stopped_cleanly(now, end),
             Event::Fence(fenced) => {
                 self.fenced = fenced;
                 if fenced {
-                    self.hand_over(now, None);
+                    self.start_switchover(now, None);
                 }
             }
-            Event::AcceptLoss => self.accept_loss(now),
+            Event::AcceptDataLoss => self.force_promotion(now),
         }
         self.tick(now);
         std::mem::take(&mut self.effects)
@@ -45,9 +45,9 @@ impl<I: Id> Node<I> {
     pub(super) fn on_message(&mut self, now: Millis, from: I, mut message: Message<I>) {
         if let Some(history) = message.history_mut() {
             // Earlier versions send all eras.
-            *history = newest(std::mem::take(history), self.eras_kept);
+            *history = newest_eras(std::mem::take(history), self.max_eras);
         }
-        self.note_successor_alive(now, &from);
+        self.record_successor_contact(now, &from);
         match message {
             Message::Heartbeat {
                 configuration,
@@ -55,44 +55,44 @@ impl<I: Id> Node<I> {
                 history,
                 position,
             } => self.on_heartbeat(now, &from, configuration, seq, history, position),
-            Message::Heard {
+            Message::HeartbeatAck {
                 seq,
                 term,
                 promised,
                 coordinator,
-            } => self.on_heard(now, from, seq, term, promised, coordinator.as_ref()),
+            } => self.on_heartbeat_ack(now, from, seq, term, promised, coordinator.as_ref()),
             Message::PreVote { term } => self.on_pre_vote(now, &from, term),
-            Message::PreVoted {
+            Message::PreVoteResponse {
                 term,
                 granted,
                 promised,
                 configuration,
-            } => self.on_pre_voted(now, from, term, granted, promised, configuration.as_ref()),
+            } => self.on_pre_vote_response(now, from, term, granted, promised, configuration.as_ref()),
             Message::RequestVote {
                 term,
                 renewal,
-                farewell,
-                ending,
-            } => self.on_request_vote(now, from, term, renewal, farewell, ending),
+                stopped_term,
+                stopping_term,
+            } => self.on_request_vote(now, from, term, renewal, stopped_term, stopping_term),
             Message::Vote {
                 term,
-                copy,
+                wal,
                 configuration,
-            } => self.on_vote(now, from, term, copy, configuration),
-            Message::Refused { term, promised } => self.on_refused(now, term, promised),
-            Message::Level { term, history, end } => self.on_level(from, term, &history, end),
-            Message::Levelled { term, end } => self.on_levelled(now, &from, term, end),
+            } => self.on_vote(now, from, term, wal, configuration),
+            Message::Rejected { term, promised } => self.on_rejected(now, term, promised),
+            Message::CatchUp { term, history, end } => self.on_catch_up(from, term, &history, end),
+            Message::CaughtUp { term, end } => self.on_caught_up(now, &from, term, end),
             Message::Accept {
                 configuration,
                 history,
             } => self.on_accept(now, &from, configuration, history),
             Message::Accepted { term, version } => self.on_accepted(now, from, term, version),
-            Message::Ending { term } => self.on_ending(now, &from, term),
-            Message::Farewell {
+            Message::Stopping { term } => self.on_stopping(now, &from, term),
+            Message::SteppedDown {
                 term,
                 successor,
                 followers,
-            } => self.on_farewell(now, &from, term, successor, followers),
+            } => self.on_stepped_down(now, &from, term, successor, followers),
         }
     }
 
@@ -101,9 +101,9 @@ impl<I: Id> Node<I> {
         if self.passive && matches!(self.role, Role::Voter) {
             return;
         }
-        self.answer_at_last(now);
-        self.yields_until.take_if(|until| now >= *until);
-        self.tick_standing_back(now);
+        self.process_deferred_request(now);
+        self.restart_deferred_until.take_if(|until| now >= *until);
+        self.tick_holdoff(now);
         match &self.role {
             Role::Voter | Role::PreVoting { .. } => self.tick_candidate(now),
             Role::Electing(_) => self.tick_election(now),

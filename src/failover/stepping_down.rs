@@ -5,54 +5,54 @@
 
 use std::collections::BTreeSet;
 
-use super::message::{Effect, Message, Story};
-use super::node::{CutReason, Local, Node};
+use super::message::{Effect, Message, FailoverMilestone};
+use super::node::{DetachReason, LocalState, Node};
 use super::role::Role;
-use super::types::{Id, Lsn, Millis, Term};
+use super::types::{VoterId, Lsn, Millis, Term};
 
-impl<I: Id> Node<I> {
+impl<I: VoterId> Node<I> {
     /// Stops serving as the primary. With `announce`, the peers need not wait for the detection
     /// timeout: they receive [`Message::Stopping`] immediately, and [`Message::SteppedDown`] once
     /// all PostgreSQL processes have exited. They detach in between.
-    pub(super) fn step_down(&mut self, now: Millis, why: &'static str, announce: bool) {
+    pub(super) fn step_down(&mut self, now: Millis, reason: &'static str, announce: bool) {
         let Role::Primary(primary) = &self.role else {
             return;
         };
         let term = primary.committed.term;
-        self.tell(Story::SteppedDown { term, why });
+        self.report(FailoverMilestone::SteppedDown { term, reason });
         if announce {
-            for peer in self.audience() {
-                self.send(&peer, Message::Ending { term });
+            for peer in self.peers() {
+                self.send(&peer, Message::Stopping { term });
             }
-            self.failure_to_announce = Some(term);
+            self.pending_step_down_notice = Some(term);
         }
         self.role = Role::Voter;
-        self.heard_at = now;
-        self.suspected = None;
-        self.cut(CutReason::Retreat);
-        self.suspect(now, announce);
+        self.last_primary_contact = now;
+        self.suspicion = None;
+        self.detach(DetachReason::Reset);
+        self.suspect_primary(now, announce);
     }
 
     /// Starts a switchover to `target`, or to the first suitable standby if `None`.
-    pub(super) fn hand_over(&mut self, now: Millis, to: Option<&I>) {
+    pub(super) fn start_switchover(&mut self, now: Millis, target: Option<&I>) {
         let Role::Primary(primary) = &self.role else {
             return;
         };
-        if primary.handing.is_some() {
+        if primary.switchover.is_some() {
             return;
         }
-        let ready = |id: &I| {
-            let c = &primary.committed;
+        let is_suitable = |id: &I| {
+            let config = &primary.committed;
             *id != self.me
-                && c.may_be_primary.contains(id)
-                && !self.barred(id)
-                && c.sync.members.contains(id)
+                && config.may_be_primary.contains(id)
+                && !self.is_barred(id)
+                && config.sync.members.contains(id)
                 && primary.streaming.contains_key(id)
         };
-        let successor = match to {
-            Some(to) if ready(to) => Some(to.clone()),
+        let successor = match target {
+            Some(target) if is_suitable(target) => Some(target.clone()),
             Some(_) => {
-                return self.tell(Story::Stuck(
+                return self.report(FailoverMilestone::Blocked(
                     "the instance chosen for the switchover is not permitted to be the primary, or is not streaming as a synchronous \
                      standby",
                 ));
@@ -61,67 +61,67 @@ impl<I: Id> Node<I> {
                 .committed
                 .may_be_primary
                 .iter()
-                .find(|id| ready(id))
+                .find(|id| is_suitable(id))
                 .cloned(),
         };
         if let Some(primary) = self.primary_mut() {
-            primary.handing = Some(successor);
+            primary.switchover = Some(successor);
         }
         self.effects.push(Effect::StopCleanly);
         self.tick_primary(now);
     }
 
-    pub(super) fn on_stopped(&mut self, now: Millis, end: Option<Lsn>) {
+    pub(super) fn on_stopped_cleanly(&mut self, now: Millis, end: Option<Lsn>) {
         let Role::Primary(primary) = &self.role else {
             return;
         };
-        let (term, successor) = (primary.committed.term, primary.handing.clone().flatten());
-        let heard_at = successor
+        let (term, successor) = (primary.committed.term, primary.switchover.clone().flatten());
+        let last_contact = successor
             .as_ref()
-            .and_then(|s| primary.answered.get(s))
+            .and_then(|s| primary.last_acked.get(s))
             .copied();
         let streaming = primary.streaming.keys();
         let followers: BTreeSet<I> = streaming
-            .filter(|id| primary.informed.contains(*id))
+            .filter(|id| primary.era_acked_by.contains(*id))
             .cloned()
             .collect();
-        self.tell(Story::SteppedDown {
+        self.report(FailoverMilestone::SteppedDown {
             term,
-            why: "switchover",
+            reason: "switchover",
         });
-        let audience = self.audience();
+        let peers = self.peers();
         self.role = Role::Voter;
-        self.local = Local::Down { end };
-        self.yields_until = end.map(|_| now + self.timing.round);
-        self.heard_at = now;
-        self.suspected = None;
+        self.local = LocalState::Down { end };
+        self.restart_deferred_until = end.map(|_| now + self.timing.round_timeout);
+        self.last_primary_contact = now;
+        self.suspicion = None;
         // Hold off only after a clean shutdown. Otherwise, this instance may be the only one with
         // all WAL.
-        if let (Some(successor), Some(heard_at), Some(_)) = (&successor, heard_at, end) {
-            self.begin_standing_back(now, successor.clone(), heard_at);
+        if let (Some(successor), Some(last_contact), Some(_)) = (&successor, last_contact, end) {
+            self.begin_holdoff(now, successor.clone(), last_contact);
         }
         // Rank this instance behind the other candidates.
-        self.farewell = Some((term, successor.clone().filter(|s| *s != self.me)));
-        self.suspect(now, true);
-        self.bid_farewell(audience, term, successor.as_ref(), &followers);
+        self.step_down_notice = Some((term, successor.clone().filter(|s| *s != self.me)));
+        self.suspect_primary(now, true);
+        self.broadcast_step_down(peers, term, successor.as_ref(), &followers);
     }
 
     /// Notifies `peers` that this instance can no longer serve clients or acknowledge commits in
     /// `term`.
-    pub(super) fn bid_farewell(
+    pub(super) fn broadcast_step_down(
         &mut self,
-        audience: BTreeSet<I>,
+        peers: BTreeSet<I>,
         term: Term,
         successor: Option<&I>,
         followers: &BTreeSet<I>,
     ) {
-        for peer in audience {
-            let farewell = Message::Farewell {
+        for peer in peers {
+            let notice = Message::SteppedDown {
                 term,
                 successor: successor.cloned(),
                 followers: followers.clone(),
             };
-            self.send(&peer, farewell);
+            self.send(&peer, notice);
         }
     }
 }

@@ -5,43 +5,43 @@ use super::types::Millis;
 /// The protocol's timeouts and intervals, in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Timing {
-    pub heartbeat: Millis,
+    pub heartbeat_interval: Millis,
     /// How long the primary must be silent to be considered down.
-    pub detection: Millis,
+    pub detection_timeout: Millis,
     /// How long an acknowledged heartbeat lets the primary serve, measured from when it was sent.
-    pub lease: Millis,
+    pub lease_duration: Millis,
     /// How long a candidate that already has enough votes waits for the remaining ones.
-    pub gather: Millis,
+    pub vote_grace_period: Millis,
     /// The time limit for each phase of an election, before backoff.
-    pub round: Millis,
+    pub round_timeout: Millis,
     /// The time limit for promoting PostgreSQL. Promotion takes seconds on a busy machine, and
     /// never finishes if the disk hangs.
-    pub promotion: Millis,
+    pub promotion_timeout: Millis,
     /// The interval at which unanswered requests are resent.
-    pub retry: Millis,
+    pub retry_interval: Millis,
     /// The delay between the elections of successive candidates.
-    pub stagger: Millis,
+    pub candidate_stagger: Millis,
     /// How long before the detection timeout expires the first candidate sends its pre-vote.
-    pub early: Millis,
+    pub pre_vote_lead: Millis,
     /// How long a standby must stream before it joins the quorum with `Preferred` durability.
-    pub steady: Millis,
+    pub min_streaming_time: Millis,
 }
 
 impl Timing {
     /// Derives all intervals from the detection timeout (`spec.failover.detectionSeconds`).
     #[must_use]
-    pub fn new(detection: Millis) -> Self {
+    pub fn new(detection_timeout: Millis) -> Self {
         Self {
-            heartbeat: (detection / 12).max(10),
-            detection,
-            lease: detection * 2 / 3,
-            gather: (detection / 20).clamp(20, 500),
-            round: (detection / 2).clamp(500, 5_000),
-            promotion: (detection * 2).max(5_000),
-            retry: (detection / 50).clamp(20, 250),
-            stagger: (detection / 12).clamp(50, 1_000),
-            early: (detection / 12).clamp(10, 500),
-            steady: 5_000,
+            heartbeat_interval: (detection_timeout / 12).max(10),
+            detection_timeout,
+            lease_duration: detection_timeout * 2 / 3,
+            vote_grace_period: (detection_timeout / 20).clamp(20, 500),
+            round_timeout: (detection_timeout / 2).clamp(500, 5_000),
+            promotion_timeout: (detection_timeout * 2).max(5_000),
+            retry_interval: (detection_timeout / 50).clamp(20, 250),
+            candidate_stagger: (detection_timeout / 12).clamp(50, 1_000),
+            pre_vote_lead: (detection_timeout / 12).clamp(10, 500),
+            min_streaming_time: 5_000,
         }
     }
 
@@ -50,11 +50,11 @@ impl Timing {
     /// from `shortest`, so that the lease expires before any voter times out, and no voter suspects
     /// a healthy primary that has a longer timeout.
     #[must_use]
-    pub fn beside(self, shortest: Millis) -> Self {
-        let shortest = Self::new(shortest.min(self.detection));
+    pub fn with_shortest_detection(self, shortest: Millis) -> Self {
+        let shortest = Self::new(shortest.min(self.detection_timeout));
         Self {
-            heartbeat: shortest.heartbeat,
-            lease: shortest.lease,
+            heartbeat_interval: shortest.heartbeat_interval,
+            lease_duration: shortest.lease_duration,
             ..self
         }
     }
@@ -65,11 +65,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn manifests_that_differ_bring_no_second_primary() {
+    fn lease_follows_shortest_detection_timeout() {
         let (short, long) = (Timing::new(3_000), Timing::new(30_000));
-        let both = long.beside(3_000);
-        assert_eq!((both.lease, both.detection), (short.lease, long.detection));
-        assert!(both.heartbeat * 2 < both.lease);
-        assert_eq!(short.beside(30_000), short);
+        let combined = long.with_shortest_detection(3_000);
+        assert_eq!((combined.lease_duration, combined.detection_timeout), (short.lease_duration, long.detection_timeout));
+        assert!(combined.heartbeat_interval * 2 < combined.lease_duration);
+        assert_eq!(short.with_shortest_detection(30_000), short);
     }
 }

@@ -15,12 +15,12 @@ pub type Lsn = u64;
 
 /// The identity of a voter, which is tied to its volume. The instance manager uses `NAME/VOLUME`,
 /// and the model checker and the simulation use small integers.
-pub trait Id: Clone + Ord + Hash + Debug {}
-impl<T: Clone + Ord + Hash + Debug> Id for T {}
+pub trait VoterId: Clone + Ord + Hash + Debug {}
+impl<T: Clone + Ord + Hash + Debug> VoterId for T {}
 
 /// The synchronous replication quorum: `ANY acks (members)` in `synchronous_standby_names`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Rule<I: Id> {
+pub struct SyncQuorum<I: VoterId> {
     /// The synchronous standbys.
     pub members: BTreeSet<I>,
     /// The number of members that must confirm a commit. If it exceeds the number of members,
@@ -28,7 +28,7 @@ pub struct Rule<I: Id> {
     pub acks: usize,
 }
 
-impl<I: Id> Default for Rule<I> {
+impl<I: VoterId> Default for SyncQuorum<I> {
     fn default() -> Self {
         Self {
             members: BTreeSet::new(),
@@ -37,7 +37,7 @@ impl<I: Id> Default for Rule<I> {
     }
 }
 
-impl<I: Id> Rule<I> {
+impl<I: VoterId> SyncQuorum<I> {
     /// Returns whether every set of confirmations that satisfies this quorum also satisfies
     /// `other`.
     #[must_use]
@@ -48,14 +48,14 @@ impl<I: Id> Rule<I> {
         }
         // In the worst case, the confirmations come first from standbys that are not members of
         // `other`.
-        let outside = self.members.difference(&other.members).count();
-        self.acks.saturating_sub(outside) >= other.acks
+        let exclusive_members = self.members.difference(&other.members).count();
+        self.acks.saturating_sub(exclusive_members) >= other.acks
     }
 
     /// Returns a quorum that implies both: the stricter one if either implies the other, or else a
     /// conservative `acks` over the union of their members.
     #[must_use]
-    pub fn joint(&self, other: &Self) -> Self {
+    pub fn joint_with(&self, other: &Self) -> Self {
         if self.implies(other) {
             return self.clone();
         }
@@ -63,17 +63,17 @@ impl<I: Id> Rule<I> {
             return other.clone();
         }
         let union: BTreeSet<I> = self.members.union(&other.members).cloned().collect();
-        let need = |rule: &Self| union.len() - rule.members.len() + rule.acks;
+        let acks_needed = |quorum: &Self| union.len() - quorum.members.len() + quorum.acks;
         Self {
-            acks: need(self).max(need(other)),
+            acks: acks_needed(self).max(acks_needed(other)),
             members: union,
         }
     }
 
     /// Returns whether confirmations from the `confirmed` standbys satisfy this quorum.
     #[must_use]
-    pub fn satisfied(&self, by: &BTreeSet<I>) -> bool {
-        self.members.intersection(by).count() >= self.acks
+    pub fn is_satisfied_by(&self, confirmed: &BTreeSet<I>) -> bool {
+        self.members.intersection(confirmed).count() >= self.acks
     }
 
     /// Returns how many members must vote, if the primary does not, for an election to see every
@@ -84,7 +84,7 @@ impl<I: Id> Rule<I> {
     /// has it. With fewer members than `acks`, no commit was acknowledged under this quorum alone,
     /// and all members have the earlier commits, so one member is enough.
     #[must_use]
-    pub fn quorum(&self) -> Option<usize> {
+    pub fn read_quorum(&self) -> Option<usize> {
         (!self.members.is_empty())
             .then(|| (self.members.len() + 1).saturating_sub(self.acks).max(1))
     }
@@ -102,7 +102,7 @@ pub enum Durability {
 
 /// The record that the voters agree on. Configurations are ordered by (term, version).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Configuration<I: Id> {
+pub struct Configuration<I: VoterId> {
     pub term: Term,
     /// Counts the changes within the term, starting at 1.
     pub version: u64,
@@ -112,27 +112,27 @@ pub struct Configuration<I: Id> {
     pub voters: BTreeSet<I>,
     /// The tie-breaking voter, which has no data.
     pub witness: Option<I>,
-    pub sync: Rule<I>,
+    pub sync: SyncQuorum<I>,
     pub durability: Durability,
     /// The instances that the residency policy permits to become primary.
     pub may_be_primary: BTreeSet<I>,
 }
 
-impl<I: Id> Configuration<I> {
+impl<I: VoterId> Configuration<I> {
     /// Returns the key by which configurations are ordered.
     #[must_use]
-    pub fn at(&self) -> (Term, u64) {
+    pub fn term_version(&self) -> (Term, u64) {
         (self.term, self.version)
     }
 
     /// Returns whether `ids` contains more than half of the voters.
     #[must_use]
-    pub fn majority(&self, of: &BTreeSet<I>) -> bool {
-        self.voters.intersection(of).count() * 2 > self.voters.len()
+    pub fn is_majority(&self, ids: &BTreeSet<I>) -> bool {
+        self.voters.intersection(ids).count() * 2 > self.voters.len()
     }
 
     /// Returns all voters except the witness.
-    pub fn copies(&self) -> impl Iterator<Item = &I> {
+    pub fn data_voters(&self) -> impl Iterator<Item = &I> {
         self.voters
             .iter()
             .filter(|v| self.witness.as_ref() != Some(*v))
@@ -141,11 +141,11 @@ impl<I: Id> Configuration<I> {
     /// Returns how many confirmations a commit needs: half of the data voters, and at least one.
     /// With `Preferred` durability, the result is capped at `available_members`.
     #[must_use]
-    pub fn acks(&self, members: usize) -> usize {
-        let wanted = (self.copies().count() / 2).max(1);
+    pub fn required_acks(&self, available_members: usize) -> usize {
+        let required = (self.data_voters().count() / 2).max(1);
         match self.durability {
-            Durability::Required => wanted,
-            Durability::Preferred => wanted.min(members),
+            Durability::Required => required,
+            Durability::Preferred => required.min(available_members),
         }
     }
 }
@@ -155,62 +155,62 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn set(of: &[u8]) -> BTreeSet<u8> {
-        of.iter().copied().collect()
+    fn set(ids: &[u8]) -> BTreeSet<u8> {
+        ids.iter().copied().collect()
     }
 
-    fn rule(members: &[u8], acks: usize) -> Rule<u8> {
-        Rule {
+    fn quorum(members: &[u8], acks: usize) -> SyncQuorum<u8> {
+        SyncQuorum {
             members: set(members),
             acks,
         }
     }
 
     #[test]
-    fn joint_rules_prefer_the_stricter_one() {
-        let (one, both) = (rule(&[2], 1), rule(&[1, 2], 1));
-        assert_eq!(one.joint(&both), one);
-        assert_eq!(both.joint(&one), one);
-        assert_eq!(rule(&[1], 1).joint(&rule(&[2], 1)), rule(&[1, 2], 2));
-        assert_eq!(rule(&[], 0).joint(&both), both);
+    fn joint_quorum_is_the_stricter_of_two() {
+        let (strict, lenient) = (quorum(&[2], 1), quorum(&[1, 2], 1));
+        assert_eq!(strict.joint_with(&lenient), strict);
+        assert_eq!(lenient.joint_with(&strict), strict);
+        assert_eq!(quorum(&[1], 1).joint_with(&quorum(&[2], 1)), quorum(&[1, 2], 2));
+        assert_eq!(quorum(&[], 0).joint_with(&lenient), lenient);
     }
 
     #[test]
-    fn fewer_members_than_acknowledgements_never_count_as_none_needed() {
-        assert_eq!(rule(&[], 0).quorum(), None);
-        assert_eq!(rule(&[], 1).quorum(), None);
-        assert_eq!(rule(&[1], 2).quorum(), Some(1));
-        assert_eq!(rule(&[1, 2], 1).quorum(), Some(2));
-        assert_eq!(rule(&[1, 2, 3, 4], 2).quorum(), Some(3));
+    fn read_quorum_is_never_zero() {
+        assert_eq!(quorum(&[], 0).read_quorum(), None);
+        assert_eq!(quorum(&[], 1).read_quorum(), None);
+        assert_eq!(quorum(&[1], 2).read_quorum(), Some(1));
+        assert_eq!(quorum(&[1, 2], 1).read_quorum(), Some(2));
+        assert_eq!(quorum(&[1, 2, 3, 4], 2).read_quorum(), Some(3));
     }
 
     proptest! {
         #[test]
-        fn whatever_satisfies_the_joint_rule_satisfies_both(
-            a in prop::collection::btree_set(0u8..5, 0..5), an in 0usize..4,
-            b in prop::collection::btree_set(0u8..5, 0..5), bn in 0usize..4,
-            by in prop::collection::btree_set(0u8..5, 0..6),
+        fn joint_quorum_implies_both_quorums(
+            a in prop::collection::btree_set(0u8..5, 0..5), a_acks in 0usize..4,
+            b in prop::collection::btree_set(0u8..5, 0..5), b_acks in 0usize..4,
+            confirmed in prop::collection::btree_set(0u8..5, 0..6),
         ) {
-            let (a, b) = (Rule { members: a, acks: an }, Rule { members: b, acks: bn });
-            let joint = a.joint(&b);
-            if joint.satisfied(&by) {
-                prop_assert!(a.satisfied(&by) && b.satisfied(&by));
+            let (a, b) = (SyncQuorum { members: a, acks: a_acks }, SyncQuorum { members: b, acks: b_acks });
+            let joint = a.joint_with(&b);
+            if joint.is_satisfied_by(&confirmed) {
+                prop_assert!(a.is_satisfied_by(&confirmed) && b.is_satisfied_by(&confirmed));
             }
-            if a.implies(&b) && a.satisfied(&by) {
-                prop_assert!(b.satisfied(&by));
+            if a.implies(&b) && a.is_satisfied_by(&confirmed) {
+                prop_assert!(b.is_satisfied_by(&confirmed));
             }
         }
 
         #[test]
-        fn a_quorum_of_members_meets_every_acknowledgement(
+        fn read_quorum_intersects_every_write_quorum(
             members in prop::collection::btree_set(0u8..5, 1..5), acks in 0usize..6,
             acked in prop::collection::btree_set(0u8..5, 0..6),
-            heard in prop::collection::btree_set(0u8..5, 0..6),
+            voted in prop::collection::btree_set(0u8..5, 0..6),
         ) {
-            let rule = Rule { members, acks };
-            let heard: BTreeSet<u8> = heard.intersection(&rule.members).copied().collect();
-            if acks > 0 && rule.satisfied(&acked) && heard.len() >= rule.quorum().unwrap() {
-                prop_assert!(heard.intersection(&acked).next().is_some());
+            let quorum = SyncQuorum { members, acks };
+            let voted: BTreeSet<u8> = voted.intersection(&quorum.members).copied().collect();
+            if acks > 0 && quorum.is_satisfied_by(&acked) && voted.len() >= quorum.read_quorum().unwrap() {
+                prop_assert!(voted.intersection(&acked).next().is_some());
             }
         }
     }

@@ -6,32 +6,32 @@
 
 use std::collections::BTreeSet;
 
-use super::history::{History, held};
-use super::message::{Copy, Message, Story};
-use super::node::{CutReason, Local, Node};
-use super::planted::Mistake;
+use super::history::{EraHistory, held_eras};
+use super::message::{WalState, Message, FailoverMilestone};
+use super::node::{DetachReason, LocalState, Node};
+use super::planted::Mutation;
 use super::role::Role;
-use super::types::{Configuration, Id, Lsn, Millis, Term};
+use super::types::{Configuration, VoterId, Lsn, Millis, Term};
 
-impl<I: Id> Node<I> {
+impl<I: VoterId> Node<I> {
     // --- Vote requests
 
     pub(super) fn on_pre_vote(&mut self, now: Millis, from: &I, term: Term) {
-        self.primary_asks(from, term);
-        let would = term > self.durable.promised && !self.barred(from) && !self.reigns();
+        self.observe_candidacy(from, term);
+        let would_grant = term > self.persistent.promised && !self.is_barred(from) && !self.is_primary_or_promoting();
         // The first candidate sends its pre-vote before the timeout, and its last contact with the
         // primary can be earlier or later than this voter's.
-        let granted = would && self.silent(now + self.timing.early * 2);
-        if would && !granted {
-            self.postponed_question = Some((now, from.clone(), Message::PreVote { term }));
+        let granted = would_grant && self.is_primary_silent(now + self.timing.pre_vote_lead * 2);
+        if would_grant && !granted {
+            self.deferred_request = Some((now, from.clone(), Message::PreVote { term }));
         }
         self.send(
             from,
-            Message::PreVoted {
+            Message::PreVoteResponse {
                 term,
                 granted,
-                promised: self.durable.promised,
-                configuration: self.durable.configuration.clone(),
+                promised: self.persistent.promised,
+                configuration: self.persistent.configuration.clone(),
             },
         );
     }
@@ -39,29 +39,29 @@ impl<I: Id> Node<I> {
     /// Processes the deferred request as soon as this voter also considers the primary down,
     /// without waiting for a retry. Voters in different regions detect a failure at different
     /// times.
-    pub(super) fn answer_at_last(&mut self, now: Millis) {
-        if self.silent(now)
-            && !self.is_ending(now)
-            && let Some((asked, from, question)) = self.postponed_question.take()
+    pub(super) fn process_deferred_request(&mut self, now: Millis) {
+        if self.is_primary_silent(now)
+            && !self.is_old_primary_stopping(now)
+            && let Some((received_at, from, request)) = self.deferred_request.take()
             // After a round, the candidate has given up, and a promise to it would only obstruct
             // other candidates.
-            && now < asked + self.timing.round
+            && now < received_at + self.timing.round_timeout
         {
-            self.on_message(now, from, question);
+            self.on_message(now, from, request);
         }
     }
 
     /// Marks the primary as down if it requests votes itself, unless the request predates its own
     /// election.
-    pub(super) fn primary_asks(&mut self, from: &I, term: Term) {
-        if let Some(c) = &self.durable.configuration
+    pub(super) fn observe_candidacy(&mut self, from: &I, term: Term) {
+        if let Some(c) = &self.persistent.configuration
             && c.primary == *from
             && term > c.term
         {
-            self.known_dead = Some(c.term);
+            self.dead_primary_term = Some(c.term);
         }
-        self.ending
-            .take_if(|(ending, primary, _)| primary == from && term > *ending);
+        self.stopping_primary
+            .take_if(|(stopping_term, primary, _)| primary == from && term > *stopping_term);
     }
 
     pub(super) fn on_request_vote(
@@ -70,104 +70,104 @@ impl<I: Id> Node<I> {
         from: I,
         term: Term,
         renewal: Option<(Term, u64)>,
-        farewell: Option<Term>,
-        ending: Option<Term>,
+        stopped_term: Option<Term>,
+        stopping_term: Option<Term>,
     ) {
-        self.note_term(term);
-        let promised = self.binding_term();
-        let mine = match &self.cut_reason {
-            Some(CutReason::Vote { term: t, to }) if *t == promised => term == *t && *to == from,
-            _ => term == promised && self.durable.coordinator.as_ref() == Some(&from),
+        self.observe_term(term);
+        let promised = self.effective_promise();
+        let already_promised = match &self.detach_reason {
+            Some(DetachReason::Vote { term: t, to }) if *t == promised => term == *t && *to == from,
+            _ => term == promised && self.persistent.coordinator.as_ref() == Some(&from),
         };
-        if term < promised || (term == promised && !mine) || from == self.me {
-            return self.send(&from, Message::Refused { term, promised });
+        if term < promised || (term == promised && !already_promised) || from == self.me {
+            return self.send(&from, Message::Rejected { term, promised });
         }
-        if let Some(at) = renewal {
-            return self.on_renewal(from, term, at);
+        if let Some(term_version) = renewal {
+            return self.on_renewal_request(from, term, term_version);
         }
-        self.primary_asks(&from, term);
-        if let Some(c) = &self.durable.configuration {
+        self.observe_candidacy(&from, term);
+        if let Some(c) = &self.persistent.configuration {
             let (term, primary) = (c.term, c.primary.clone());
-            if farewell == Some(term) {
-                self.known_dead = farewell;
-                self.ending.take_if(|(ending, ..)| *ending == term);
-            } else if ending == Some(term) && self.known_dead != ending && primary != self.me {
-                self.known_dead = ending;
-                self.ending = Some((term, primary, now));
+            if stopped_term == Some(term) {
+                self.dead_primary_term = stopped_term;
+                self.stopping_primary.take_if(|(stopping_term, ..)| *stopping_term == term);
+            } else if stopping_term == Some(term) && self.dead_primary_term != stopping_term && primary != self.me {
+                self.dead_primary_term = stopping_term;
+                self.stopping_primary = Some((term, primary, now));
             }
         }
         // One faulty link must not depose a healthy primary, and an instance that is serving as
         // primary knows that there is one. A candidate that is unaware of a stopping primary is
         // also rejected, because it would not wait for the leftover processes to exit.
-        let last = self.ending.as_ref().map(|(term, ..)| *term);
-        let wont_wait = self.is_ending(now) && last != farewell && last != ending;
-        let hears = !mine && (!self.silent(now) || wont_wait);
+        let known_stopping_term = self.stopping_primary.as_ref().map(|(term, ..)| *term);
+        let candidate_unaware = self.is_old_primary_stopping(now) && known_stopping_term != stopped_term && known_stopping_term != stopping_term;
+        let primary_may_be_alive = !already_promised && (!self.is_primary_silent(now) || candidate_unaware);
         // A barred candidate is rejected even if the configuration does not reflect the bar yet.
-        let barred = !mine && self.barred(&from);
-        if hears || barred || self.reigns() {
-            if hears && !barred && !self.reigns() {
-                let question = Message::RequestVote {
+        let barred = !already_promised && self.is_barred(&from);
+        if primary_may_be_alive || barred || self.is_primary_or_promoting() {
+            if primary_may_be_alive && !barred && !self.is_primary_or_promoting() {
+                let request = Message::RequestVote {
                     term,
                     renewal,
-                    farewell,
-                    ending,
+                    stopped_term,
+                    stopping_term,
                 };
-                self.postponed_question = Some((now, from.clone(), question));
+                self.deferred_request = Some((now, from.clone(), request));
             }
-            return self.send(&from, Message::Refused { term, promised });
+            return self.send(&from, Message::Rejected { term, promised });
         }
-        if mine {
+        if already_promised {
             // This is a retry, which must not trigger another detach. A voter whose detach takes
             // longer than the retry interval would never respond, and it would lose an upstream
             // that it has started to follow since.
-            if self.durable.at().0 == term {
+            if self.persistent.term_version().0 == term {
                 return;
             }
-            if self.cutting && matches!(self.cut_reason, Some(CutReason::Vote { .. })) {
+            if self.detaching && matches!(self.detach_reason, Some(DetachReason::Vote { .. })) {
                 return;
             }
-            if !self.cutting && matches!(self.local, Local::Standing { .. }) {
+            if !self.detaching && matches!(self.local, LocalState::Detached { .. }) {
                 return self.vote(now, term, &from);
             }
         }
         // A candidate with a higher term preempts this instance's own attempt.
-        self.give_up_below(now, term);
-        if self.errs(Mistake::VoteBeforeCut)
-            && let Local::Following { end, .. } = self.local.clone()
+        self.abort_election_up_to(now, term);
+        if self.has_mutation(Mutation::VoteBeforeCut)
+            && let LocalState::Following { end, .. } = self.local.clone()
         {
-            let followed = std::mem::replace(&mut self.local, Local::Standing { end });
+            let previous_state = std::mem::replace(&mut self.local, LocalState::Detached { end });
             self.vote(now, term, &from);
-            self.local = followed;
-            return self.cut(CutReason::Retreat);
+            self.local = previous_state;
+            return self.detach(DetachReason::Reset);
         }
-        self.cut(CutReason::Vote { term, to: from });
+        self.detach(DetachReason::Vote { term, to: from });
     }
 
     /// Handles the serving primary's request to raise its own term (rule 9). No detach is needed:
     /// this voter keeps confirming commits to the same primary, which uses the vote only for the
     /// same configuration.
-    pub(super) fn on_renewal(&mut self, from: I, term: Term, at: (Term, u64)) {
-        let promised = self.durable.promised;
-        let other_upstream =
-            matches!(&self.local, Local::Following { upstream, .. } if *upstream != from);
-        if self.durable.at() > at || matches!(self.role, Role::Primary(_)) {
-            return self.send(&from, Message::Refused { term, promised });
+    pub(super) fn on_renewal_request(&mut self, from: I, term: Term, term_version: (Term, u64)) {
+        let promised = self.persistent.promised;
+        let has_other_upstream =
+            matches!(&self.local, LocalState::Following { upstream, .. } if *upstream != from);
+        if self.persistent.term_version() > term_version || matches!(self.role, Role::Primary(_)) {
+            return self.send(&from, Message::Rejected { term, promised });
         }
-        if other_upstream || matches!(self.role, Role::Electing(_)) {
+        if has_other_upstream || matches!(self.role, Role::Electing(_)) {
             self.role = Role::Voter;
-            return self.cut(CutReason::Vote { term, to: from });
+            return self.detach(DetachReason::Vote { term, to: from });
         }
         if term > promised {
             self.promise(term, &from);
             self.persist();
         }
-        self.renewing = Some(term);
-        let configuration = self.durable.configuration.clone();
+        self.renewal_term = Some(term);
+        let configuration = self.persistent.configuration.clone();
         self.send(
             &from,
             Message::Vote {
                 term,
-                copy: None,
+                wal: None,
                 configuration,
             },
         );
@@ -176,43 +176,43 @@ impl<I: Id> Node<I> {
     /// Returns the highest term that this voter has promised or will promise once it has detached.
     /// Requests during the detach are handled as if the promise had been made. Otherwise this voter
     /// could extend the primary's lease and then vote against it within the detection timeout.
-    pub(super) fn binding_term(&self) -> Term {
-        let promised = self.durable.promised;
-        match &self.cut_reason {
-            Some(CutReason::Vote { term, .. }) => promised.max(*term),
+    pub(super) fn effective_promise(&self) -> Term {
+        let promised = self.persistent.promised;
+        match &self.detach_reason {
+            Some(DetachReason::Vote { term, .. }) => promised.max(*term),
             _ => promised,
         }
     }
 
     pub(super) fn promise(&mut self, term: Term, to: &I) {
-        self.durable.promised = term;
-        self.durable.coordinator = Some(to.clone());
-        self.note_term(term);
+        self.persistent.promised = term;
+        self.persistent.coordinator = Some(to.clone());
+        self.observe_term(term);
     }
 
     // --- Detach completion
 
-    pub(super) fn on_cut(&mut self, now: Millis, end: Option<Lsn>) {
-        self.cutting = false;
-        if let Some(term) = self.failure_to_announce.take() {
+    pub(super) fn on_detached(&mut self, now: Millis, end: Option<Lsn>) {
+        self.detaching = false;
+        if let Some(term) = self.pending_step_down_notice.take() {
             // The peers had contact with this instance until just now, and would otherwise wait for
             // the full detection timeout.
-            self.bid_farewell(self.audience(), term, None, &BTreeSet::new());
+            self.broadcast_step_down(self.peers(), term, None, &BTreeSet::new());
         }
-        self.local = end.map_or(Local::Down { end: None }, |end| Local::Standing { end });
-        self.levelling = None;
-        self.mark_unknown_end(end);
-        match self.cut_reason.take() {
-            Some(CutReason::Vote { term, to }) => self.vote(now, term, &to),
-            Some(CutReason::Accept {
+        self.local = end.map_or(LocalState::Down { end: None }, |end| LocalState::Detached { end });
+        self.catch_up_target = None;
+        self.invalidate_unknown_wal(end);
+        match self.detach_reason.take() {
+            Some(DetachReason::Vote { term, to }) => self.vote(now, term, &to),
+            Some(DetachReason::Accept {
                 configuration,
                 history,
             }) => {
-                if self.acceptable(&configuration) {
+                if self.is_acceptable(&configuration) {
                     self.accept_configuration(now, configuration, &history);
                 }
             }
-            Some(CutReason::Retreat) | None => {}
+            Some(DetachReason::Reset) | None => {}
         }
     }
 
@@ -220,47 +220,47 @@ impl<I: Id> Node<I> {
     /// accepted. This happens if the instance streamed past its catch-up target because the
     /// upstream was promoted, or followed another instance, in the meantime. The origin of that WAL
     /// is unknown, so it must not count in an election.
-    pub(super) fn mark_unknown_end(&mut self, end: Option<Lsn>) {
-        let accepted = self.durable.at().0;
-        let unknown = end.is_some_and(|end| {
-            held(&self.durable.history, end)
+    pub(super) fn invalidate_unknown_wal(&mut self, end: Option<Lsn>) {
+        let accepted_term = self.persistent.term_version().0;
+        let has_unknown_wal = end.is_some_and(|end| {
+            held_eras(&self.persistent.history, end)
                 .last()
-                .is_some_and(|era| era.term > accepted)
+                .is_some_and(|era| era.term > accepted_term)
         });
-        if unknown && !self.durable.rebuilding {
-            self.durable.rebuilding = true;
+        if has_unknown_wal && !self.persistent.rebuilding {
+            self.persistent.rebuilding = true;
             self.persist();
         }
     }
 
     pub(super) fn vote(&mut self, now: Millis, term: Term, to: &I) {
-        let again = term == self.durable.promised && self.durable.coordinator.as_ref() == Some(to);
-        if term < self.durable.promised || (term == self.durable.promised && !again) {
+        let already_promised = term == self.persistent.promised && self.persistent.coordinator.as_ref() == Some(to);
+        if term < self.persistent.promised || (term == self.persistent.promised && !already_promised) {
             return;
         }
-        if !again {
+        if !already_promised {
             self.promise(term, to);
-            if !self.errs(Mistake::PromiseForgotten) {
+            if !self.has_mutation(Mutation::PromiseForgotten) {
                 self.persist();
             }
         }
-        self.yields_until = None;
+        self.restart_deferred_until = None;
         let end = self
-            .known_end()
-            .or_else(|| self.errs(Mistake::RebuildingIsData).then_some(0));
-        let copy = end.map(|end| Copy {
+            .known_wal_end()
+            .or_else(|| self.has_mutation(Mutation::RebuildingIsData).then_some(0));
+        let wal = end.map(|end| WalState {
             end,
-            history: self.durable.history.clone(),
+            history: self.persistent.history.clone(),
         });
-        let configuration = self.durable.configuration.clone();
+        let configuration = self.persistent.configuration.clone();
         if *to == self.me {
-            self.own_vote(now, term, copy, configuration);
+            self.record_own_vote(now, term, wal, configuration);
         } else {
             self.send(
                 to,
                 Message::Vote {
                     term,
-                    copy,
+                    wal,
                     configuration,
                 },
             );
@@ -272,16 +272,16 @@ impl<I: Id> Node<I> {
     /// Returns whether `new` is newer than the accepted configuration and no promise rules it out.
     /// A promise of the same term to another candidate does not: the proposer holds a majority of
     /// that term's promises, so no other candidate can propose in it.
-    pub(super) fn acceptable(&self, new: &Configuration<I>) -> bool {
-        let newer = new.at() > self.durable.at()
-            || (self.errs(Mistake::OlderVersionAccepted) && new.term == self.durable.at().0);
-        newer && new.term >= self.durable.promised
+    pub(super) fn is_acceptable(&self, new: &Configuration<I>) -> bool {
+        let newer = new.term_version() > self.persistent.term_version()
+            || (self.has_mutation(Mutation::OlderVersionAccepted) && new.term == self.persistent.term_version().0);
+        newer && new.term >= self.persistent.promised
     }
 
     /// Returns whether this voter has promised the configuration's term to its primary. If so, it
     /// has already detached and follows no other instance.
-    pub(super) fn pledged(&self, to: &Configuration<I>) -> bool {
-        to.term == self.durable.promised && self.durable.coordinator.as_ref() == Some(&to.primary)
+    pub(super) fn has_promised(&self, configuration: &Configuration<I>) -> bool {
+        configuration.term == self.persistent.promised && self.persistent.coordinator.as_ref() == Some(&configuration.primary)
     }
 
     pub(super) fn on_accept(
@@ -289,27 +289,27 @@ impl<I: Id> Node<I> {
         now: Millis,
         from: &I,
         new: Configuration<I>,
-        history: History,
+        history: EraHistory,
     ) {
         if new.primary != *from || *from == self.me {
             return;
         }
-        self.note_configuration(&new);
-        if self.durable.configuration.as_ref() == Some(&new) {
+        self.observe_configuration(&new);
+        if self.persistent.configuration.as_ref() == Some(&new) {
             // Already accepted, but the response was lost.
-            let (term, version) = new.at();
+            let (term, version) = new.term_version();
             return self.send(from, Message::Accepted { term, version });
         }
-        let bound = self.binding_term();
-        if !self.acceptable(&new) || new.term < bound {
-            let (term, promised) = (new.term, bound);
-            return self.send(from, Message::Refused { term, promised });
+        let effective_promise = self.effective_promise();
+        if !self.is_acceptable(&new) || new.term < effective_promise {
+            let (term, promised) = (new.term, effective_promise);
+            return self.send(from, Message::Rejected { term, promised });
         }
-        if self.pledged(&new) {
+        if self.has_promised(&new) {
             self.accept_configuration(now, new, &history);
         } else {
-            self.retire_from(new.term);
-            self.cut(CutReason::Accept {
+            self.yield_to_term(new.term);
+            self.detach(DetachReason::Accept {
                 configuration: new,
                 history,
             });
@@ -318,13 +318,13 @@ impl<I: Id> Node<I> {
 
     /// Returns to the voter role, because `term` has another primary. A primary steps down only if
     /// its own term is lower.
-    pub(super) fn retire_from(&mut self, term: Term) {
+    pub(super) fn yield_to_term(&mut self, term: Term) {
         if let Role::Primary(primary) = &self.role {
-            let old = primary.committed.term;
-            if old < term {
-                self.tell(Story::SteppedDown {
-                    term: old,
-                    why: "another instance was elected",
+            let own_term = primary.committed.term;
+            if own_term < term {
+                self.report(FailoverMilestone::SteppedDown {
+                    term: own_term,
+                    reason: "another instance was elected",
                 });
                 self.role = Role::Voter;
             }
@@ -339,24 +339,24 @@ impl<I: Id> Node<I> {
         &mut self,
         now: Millis,
         new: Configuration<I>,
-        history: &History,
+        history: &EraHistory,
     ) {
-        let (term, version) = new.at();
+        let (term, version) = new.term_version();
         let primary = new.primary.clone();
-        let again = self
-            .durable
+        let same_term = self
+            .persistent
             .configuration
             .as_ref()
             .is_some_and(|c| c.term == term);
         self.promise(term, &primary);
-        self.durable.configuration = Some(new);
+        self.persistent.configuration = Some(new);
         self.persist();
         self.send(&primary, Message::Accepted { term, version });
-        if !again {
+        if !same_term {
             self.role = Role::Voter;
             // The new primary's lease starts when it sent the proposal. As after a heartbeat, this
             // voter must not vote for another candidate until the detection timeout has passed.
-            self.note_primary_alive(now);
+            self.record_primary_contact(now);
         }
         // Follow only after the promotion. A candidate that fails goes on to follow another
         // instance, and its own followers would record that instance's WAL under an era that never

@@ -8,11 +8,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::message::Message;
-use super::types::{Configuration, Id, Millis, Term};
+use super::types::{Configuration, VoterId, Millis, Term};
 
 /// The voter state that is stored in the witness object.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Register<I: Id> {
+pub struct WitnessState<I: VoterId> {
     /// The witness's voter ID, which derives from the object's UID.
     pub me: I,
     /// The highest promised term.
@@ -23,10 +23,10 @@ pub struct Register<I: Id> {
     pub configuration: Option<Configuration<I>>,
     /// The term and sequence number of the latest heartbeat. Accepting a new term counts as
     /// heartbeat 0.
-    pub beat: (Term, u64),
+    #[serde(rename = "beat")] pub last_heartbeat: (Term, u64),
 }
 
-impl<I: Id> Register<I> {
+impl<I: VoterId> WitnessState<I> {
     /// Creates an empty state. A witness that was deleted or restored from a backup is a different
     /// voter with a new ID.
     #[must_use]
@@ -36,14 +36,14 @@ impl<I: Id> Register<I> {
             promised: 0,
             coordinator: None,
             configuration: None,
-            beat: (0, 0),
+            last_heartbeat: (0, 0),
         }
     }
 
-    fn at(&self) -> (Term, u64) {
+    fn term_version(&self) -> (Term, u64) {
         self.configuration
             .as_ref()
-            .map_or((0, 0), Configuration::at)
+            .map_or((0, 0), Configuration::term_version)
     }
 
     /// Returns the witness's response to `message`. If the state has changed, the response is valid
@@ -51,41 +51,41 @@ impl<I: Id> Register<I> {
     ///
     /// `primary_silent` means that the calling instance has seen no new heartbeat in the object for
     /// the detection timeout, or knows that the primary of the stored configuration is down.
-    pub fn answer(&mut self, silent: bool, from: &I, message: &Message<I>) -> Option<Message<I>> {
+    pub fn handle_message(&mut self, primary_silent: bool, from: &I, message: &Message<I>) -> Option<Message<I>> {
         match message {
             Message::Heartbeat {
                 configuration, seq, ..
             } => self.on_heartbeat(from, configuration, *seq),
-            Message::PreVote { term } => Some(Message::PreVoted {
+            Message::PreVote { term } => Some(Message::PreVoteResponse {
                 term: *term,
-                granted: *term > self.promised && (silent || self.asked_by_primary(from, *term)),
+                granted: *term > self.promised && (primary_silent || self.is_primary_candidacy(from, *term)),
                 promised: self.promised,
                 configuration: self.configuration.clone(),
             }),
             Message::RequestVote {
                 term,
                 renewal,
-                farewell,
-                ending,
+                stopped_term,
+                stopping_term,
             } => {
-                let announced = farewell.or(*ending);
-                Some(self.on_request_vote(silent, from, *term, *renewal, announced))
+                let announced = stopped_term.or(*stopping_term);
+                Some(self.on_request_vote(primary_silent, from, *term, *renewal, announced))
             }
             Message::Accept { configuration, .. } if configuration.primary == *from => {
-                let (term, version) = configuration.at();
+                let (term, version) = configuration.term_version();
                 if self.configuration.as_ref() == Some(configuration) || self.accept(configuration)
                 {
                     Some(Message::Accepted { term, version })
                 } else {
-                    Some(self.refuse(term))
+                    Some(self.reject(term))
                 }
             }
             _ => None,
         }
     }
 
-    fn refuse(&self, term: Term) -> Message<I> {
-        Message::Refused {
+    fn reject(&self, term: Term) -> Message<I> {
+        Message::Rejected {
             term,
             promised: self.promised,
         }
@@ -93,7 +93,7 @@ impl<I: Id> Register<I> {
 
     /// Returns whether the current primary is itself running for a later term, which implies that
     /// it has stopped serving.
-    fn asked_by_primary(&self, from: &I, term: Term) -> bool {
+    fn is_primary_candidacy(&self, from: &I, term: Term) -> bool {
         self.configuration
             .as_ref()
             .is_some_and(|c| c.primary == *from && term > c.term)
@@ -101,33 +101,33 @@ impl<I: Id> Register<I> {
 
     fn on_request_vote(
         &mut self,
-        silent: bool,
+        primary_silent: bool,
         from: &I,
         term: Term,
         renewal: Option<(Term, u64)>,
-        announced_end: Option<Term>,
+        step_down_term: Option<Term>,
     ) -> Message<I> {
-        let mine = term == self.promised && self.coordinator.as_ref() == Some(from);
-        if term < self.promised || (term == self.promised && !mine) {
-            return self.refuse(term);
+        let already_promised = term == self.promised && self.coordinator.as_ref() == Some(from);
+        if term < self.promised || (term == self.promised && !already_promised) {
+            return self.reject(term);
         }
         let granted = match renewal {
             // The serving primary may raise its own term unless a newer configuration has been
             // accepted.
-            Some(at) => self.at() <= at,
+            Some(term_version) => self.term_version() <= term_version,
             None => {
-                let announced = announced_end.is_some() && announced_end == Some(self.at().0);
-                mine || silent || announced || self.asked_by_primary(from, term)
+                let announced = step_down_term.is_some() && step_down_term == Some(self.term_version().0);
+                already_promised || primary_silent || announced || self.is_primary_candidacy(from, term)
             }
         };
         if !granted {
-            return self.refuse(term);
+            return self.reject(term);
         }
         self.promised = term;
         self.coordinator = Some(from.clone());
         Message::Vote {
             term,
-            copy: None,
+            wal: None,
             configuration: self.configuration.clone(),
         }
     }
@@ -135,13 +135,13 @@ impl<I: Id> Register<I> {
     fn accept(&mut self, new: &Configuration<I>) -> bool {
         // A promise of the same term to another candidate is no obstacle. See
         // `Node::is_acceptable`.
-        let acceptable = new.at() > self.at() && new.term >= self.promised;
+        let acceptable = new.term_version() > self.term_version() && new.term >= self.promised;
         if acceptable {
             self.promised = new.term;
             self.coordinator = Some(new.primary.clone());
             self.configuration = Some(new.clone());
             // The new primary's first lease starts when it sent the proposal.
-            self.beat = self.beat.max((new.term, 0));
+            self.last_heartbeat = self.last_heartbeat.max((new.term, 0));
         }
         acceptable
     }
@@ -156,14 +156,14 @@ impl<I: Id> Register<I> {
         if configuration.primary != *from {
             return None;
         }
-        let stands_against = term < self.promised && self.coordinator.as_ref() != Some(from);
-        if !stands_against {
-            if configuration.at() > self.at() && !self.accept(configuration) {
+        let superseded = term < self.promised && self.coordinator.as_ref() != Some(from);
+        if !superseded {
+            if configuration.term_version() > self.term_version() && !self.accept(configuration) {
                 return None;
             }
-            self.beat = self.beat.max((term, seq));
+            self.last_heartbeat = self.last_heartbeat.max((term, seq));
         }
-        Some(Message::Heard {
+        Some(Message::HeartbeatAck {
             seq,
             term,
             promised: self.promised,
@@ -174,23 +174,23 @@ impl<I: Id> Register<I> {
 
 /// Measures, on the local clock, how long the heartbeat in the witness object has been unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Watch {
-    last: Option<((Term, u64), Millis)>,
+pub struct HeartbeatMonitor {
+    last_change: Option<((Term, u64), Millis)>,
 }
 
-impl Watch {
+impl HeartbeatMonitor {
     /// Records the heartbeat that was just read from the witness.
-    pub fn note_beat(&mut self, now: Millis, beat: (Term, u64)) {
-        if self.last.is_none_or(|(last, _)| last != beat) {
-            self.last = Some((beat, now));
+    pub fn observe(&mut self, now: Millis, heartbeat: (Term, u64)) {
+        if self.last_change.is_none_or(|(last, _)| last != heartbeat) {
+            self.last_change = Some((heartbeat, now));
         }
     }
 
     /// Returns whether the heartbeat had been unchanged for `detection_timeout` when the latest
     /// read began.
     #[must_use]
-    pub fn silent(&self, asked: Millis, detection: Millis) -> bool {
-        self.last
-            .is_some_and(|(_, since)| asked >= since + detection)
+    pub fn is_silent(&self, read_started_at: Millis, detection_timeout: Millis) -> bool {
+        self.last_change
+            .is_some_and(|(_, since)| read_started_at >= since + detection_timeout)
     }
 }

@@ -1,14 +1,14 @@
 //! Predicts what would happen to a store if some of its instances failed now.
 //!
 //! The prediction uses the failover protocol's own quorum arithmetic ([`Configuration`],
-//! [`domicile_failover::Rule`]). It promises nothing that an election could deny: only currently
-//! healthy instances count, and all possible winners are listed.
+//! [`domicile_failover::SyncQuorum`]). It promises nothing that an election could deny: only
+//! currently healthy instances count, and all possible winners are listed.
 
 use std::collections::BTreeSet;
 
 use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::{Durability as Wished, InstanceRole, InstanceStatus};
-use domicile_failover::{Configuration, Durability, Rule};
+use domicile_failover::{Configuration, Durability, SyncQuorum};
 
 /// A voter ID, in the form `INSTANCE/VOLUME`.
 pub type Voter = String;
@@ -53,7 +53,7 @@ pub fn configuration(store: &PrivacyDataStore) -> Option<Configuration<Voter>> {
         primary: agreed.primary.clone()?,
         voters: set(&agreed.voters),
         witness: agreed.witness.clone(),
-        sync: Rule {
+        sync: SyncQuorum {
             members: set(&agreed.sync_members),
             acks: usize::try_from(agreed.acks).unwrap_or(0),
         },
@@ -110,18 +110,18 @@ pub fn what_if(
     let primary = &configuration.primary;
     let knows = left.contains(primary);
     let heard = configuration.sync.members.intersection(&left).count();
-    let enough = configuration.sync.quorum().is_some_and(|q| heard >= q);
+    let enough = configuration.sync.read_quorum().is_some_and(|q| heard >= q);
     let blind = !knows && !enough;
-    if !configuration.majority(&left) {
+    if !configuration.is_majority(&left) {
         let why = format!("only {count} of {voters} voters would remain, which is not a majority");
         return Forecast::Down { why, blind };
     }
     let copies: Vec<&Voter> = configuration
-        .copies()
+        .data_voters()
         .filter(|v| left.contains(*v))
         .collect();
     let commits = |standbys: usize| {
-        let acks = configuration.acks(standbys);
+        let acks = configuration.required_acks(standbys);
         if standbys >= acks {
             Commits::GoOn
         } else {
@@ -132,7 +132,7 @@ pub fn what_if(
         return Forecast::Stays(commits(copies.len().saturating_sub(1)));
     }
     if !enough {
-        let why = match configuration.sync.quorum() {
+        let why = match configuration.sync.read_quorum() {
             None => "only the primary is guaranteed to have every acknowledged commit".to_owned(),
             Some(needed) => format!(
                 "too few synchronous standbys would remain to recover every acknowledged commit ({needed} required, {heard} remaining)"
@@ -170,7 +170,7 @@ mod tests {
             primary: "a".into(),
             voters: set(&["a", "b", "c"]),
             witness: None,
-            sync: Rule {
+            sync: SyncQuorum {
                 members: set(&["b", "c"]),
                 acks: 1,
             },
@@ -220,7 +220,7 @@ mod tests {
         let two = |durability| Configuration {
             voters: set(&["a", "b", "w"]),
             witness: Some("w".into()),
-            sync: Rule {
+            sync: SyncQuorum {
                 members: set(&["b"]),
                 acks: 1,
             },
@@ -238,7 +238,7 @@ mod tests {
         );
         // Under `Preferred` with no synchronous standby, only the primary has every commit.
         let mut alone = two(Durability::Preferred);
-        alone.sync = Rule::default();
+        alone.sync = SyncQuorum::default();
         assert!(matches!(
             what_if(&alone, &all, &dead),
             Forecast::Down { blind: true, .. }
@@ -274,7 +274,7 @@ mod tests {
             Configuration {
                 term: 2,
                 version: 1,
-                sync: Rule { members, acks },
+                sync: SyncQuorum { members, acks },
                 may_be_primary: data(&may),
                 primary,
                 voters,
@@ -292,10 +292,10 @@ mod tests {
             if let Forecast::Elects(candidates, _) = what_if(&c, &well, &dead) {
                 let left: BTreeSet<Voter> = well.difference(&dead).cloned().collect();
                 let by: BTreeSet<Voter> = acked.intersection(&c.sync.members).cloned().collect();
-                if c.sync.acks > 0 && c.sync.satisfied(&by) {
+                if c.sync.acks > 0 && c.sync.is_satisfied_by(&by) {
                     prop_assert!(by.intersection(&left).next().is_some());
                 }
-                prop_assert!(c.majority(&left));
+                prop_assert!(c.is_majority(&left));
                 for candidate in candidates {
                     prop_assert!(left.contains(&candidate) && c.may_be_primary.contains(&candidate));
                     prop_assert!(c.witness.as_ref() != Some(&candidate));
@@ -314,7 +314,7 @@ mod tests {
             }
             if !matches!(after, Forecast::Down { .. }) {
                 let left: BTreeSet<Voter> = well.difference(&dead).cloned().collect();
-                prop_assert!(c.majority(&left));
+                prop_assert!(c.is_majority(&left));
             }
         }
 
@@ -324,8 +324,8 @@ mod tests {
             if c.durability == Durability::Required
                 && let Forecast::Stays(Commits::GoOn) | Forecast::Elects(_, Commits::GoOn) = what_if(&c, &well, &dead)
             {
-                let copies = c.copies().filter(|v| well.contains(*v) && !dead.contains(*v)).count();
-                prop_assert!(copies > (c.copies().count() / 2).max(1));
+                let copies = c.data_voters().filter(|v| well.contains(*v) && !dead.contains(*v)).count();
+                prop_assert!(copies > (c.data_voters().count() / 2).max(1));
             }
         }
     }

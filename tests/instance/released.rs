@@ -49,7 +49,7 @@ async fn a_bucket_witness_of_19dc5ed_keeps_its_promise() {
     let object: serde_json::Value = serde_json::from_str(object).unwrap();
     let voter = format!("witness/{}", object["metadata"]["uid"].as_str().unwrap());
     let response = request(&mut witness, &voter, Message::PreVote { term: 7 }).await;
-    let Message::PreVoted {
+    let Message::PreVoteResponse {
         granted,
         promised,
         configuration: Some(configuration),
@@ -60,7 +60,7 @@ async fn a_bucket_witness_of_19dc5ed_keeps_its_promise() {
     };
     assert_eq!((granted, promised), (false, 7));
     assert_eq!(
-        (configuration.at(), configuration.primary.as_str()),
+        (configuration.term_version(), configuration.primary.as_str()),
         ((7, 2), "s-1/a")
     );
     assert_eq!(configuration.witness, Some(voter));

@@ -1,113 +1,113 @@
 //! The simulated instance manager, which delivers events to its node and executes the resulting
 //! effects.
 
-use super::events::WorldEvent;
-use super::postgres::{PostgresState, V};
+use super::events::SimEvent;
+use super::postgres::{PostgresState, SimId};
 use super::world::World;
-use crate::{Effect, Era, Event, Lsn, Message, Term, Wanted, held};
+use crate::{Effect, Era, Event, Lsn, Message, Term, DesiredMode, held_eras};
 
 impl World {
     /// Delivers an event unless the instance, or the given run of PostgreSQL, has restarted since.
-    pub fn tell(&mut self, i: usize, boot: u64, run: Option<u64>, event: Event<V>) {
+    pub fn deliver_event(&mut self, i: usize, boot: u64, run: Option<u64>, event: Event<SimId>) {
         let slot = &mut self.slots[i];
         if slot.boot != boot || !slot.up || run.is_some_and(|r| r != slot.pg.run) {
             return;
         }
-        if matches!(event, Event::Lost { .. }) {
-            slot.pg.reported = true;
+        if matches!(event, Event::PostgresLost { .. }) {
+            slot.pg.exit_reported = true;
         }
         if self.clusters.is_some() && matches!(event, Event::Promoted { .. }) {
             // The desired voters that it computed as a standby are based on an older configuration,
             // and others may have joined since.
-            let wish = self.wish_known_to(i);
-            self.step(i, Event::Wish(wish));
+            let desired = self.desired_known_to(i);
+            self.step(i, Event::SpecChanged(desired));
         }
-        if self.quiet && matches!(event, Event::Wish(_)) {
+        if self.faults_disabled && matches!(event, Event::SpecChanged(_)) {
             // An older update may have been delayed, but the latest one always follows it.
-            let wish = self.wish_known_to(i);
-            return self.step(i, Event::Wish(wish));
+            let desired = self.desired_known_to(i);
+            return self.step(i, Event::SpecChanged(desired));
         }
         self.step(i, event);
     }
 
-    pub fn step(&mut self, i: usize, event: Event<V>) {
+    pub fn step(&mut self, i: usize, event: Event<SimId>) {
         let now = self.now;
         let Some(node) = self.slots[i].node.as_mut() else {
             return;
         };
-        let quick = matches!(
+        let is_routine = matches!(
             event,
-            Event::Tick | Event::Received { .. } | Event::Standbys { .. }
+            Event::Tick | Event::WalReceived { .. } | Event::ReplicationStatus { .. }
         ) || matches!(
             &event,
             Event::Message {
-                message: Message::Heartbeat { .. } | Message::Heard { .. },
+                message: Message::Heartbeat { .. } | Message::HeartbeatAck { .. },
                 ..
             }
         );
-        let said = (self.trace.is_some() && !quick).then(|| format!("{event:?}"));
+        let event_text = (self.trace.is_some() && !is_routine).then(|| format!("{event:?}"));
         let effects = node.step(now, event);
-        if let Some(said) = said {
-            self.log(|| format!("{i} <- {said}"));
+        if let Some(event_text) = event_text {
+            self.log(|| format!("{i} <- {event_text}"));
         }
         // The instance can crash between any two effects.
-        let crash = (!self.quiet
-            && self.plan.torn > 0
-            && self.rng.one_in(self.plan.torn)
+        let crash_before = (!self.faults_disabled
+            && self.plan.step_crash_one_in > 0
+            && self.rng.one_in(self.plan.step_crash_one_in)
             && !effects.is_empty())
         .then(|| self.rng.range(0, effects.len() as u64 + 1) as usize);
         for (n, effect) in effects.into_iter().enumerate() {
-            if crash == Some(n) {
+            if crash_before == Some(n) {
                 self.crash(i);
                 let delay = self.rng.range(20, 2_000);
-                return self.at(delay, WorldEvent::Restart { slot: i });
+                return self.schedule(delay, SimEvent::Restart { slot: i });
             }
             self.execute(i, effect);
         }
     }
 
-    pub fn execute(&mut self, i: usize, effect: Effect<V>) {
-        let quick = matches!(
+    pub fn execute(&mut self, i: usize, effect: Effect<SimId>) {
+        let is_routine = matches!(
             &effect,
-            Effect::Send(_, Message::Heartbeat { .. } | Message::Heard { .. })
-                | Effect::Serve { .. }
+            Effect::Send(_, Message::Heartbeat { .. } | Message::HeartbeatAck { .. })
+                | Effect::ExtendLease { .. }
         );
-        if self.trace.is_some() && !quick {
+        if self.trace.is_some() && !is_routine {
             let line = format!("{i} -> {effect:?}");
             self.log(|| line);
         }
         let boot = self.slots[i].boot;
         match effect {
             Effect::Persist(durable) => {
-                if let Some(c) = &durable.configuration {
-                    self.oracle.configuration(c);
+                if let Some(closed) = &durable.configuration {
+                    self.oracle.check_configuration(closed);
                 }
                 self.slots[i].disk = durable;
             }
             Effect::Send(to, message) => {
-                self.check_sent(i, &message);
+                self.check_outgoing_message(i, &message);
                 self.send(i, to, message);
             }
-            Effect::Cut => {
-                let first = self.rng.range(1, 15) + self.slots[i].pg.remains;
+            Effect::Detach => {
+                let stop_delay = self.rng.range(1, 15) + self.slots[i].pg.linger_time;
                 let slow = if self.slots[i].pg.slow {
                     self.rng.range(0, 1_500)
                 } else {
                     0
                 };
-                let mut second = first + self.rng.range(0, 15) + slow;
-                if self.far > 0 {
-                    let begin = self.slots[i].cutting.max(self.now) - self.now;
-                    second = begin + second + self.rng.range(50, 150);
-                    self.slots[i].cutting = self.now + second;
+                let mut total_delay = stop_delay + self.rng.range(0, 15) + slow;
+                if self.extra_latency > 0 {
+                    let begin = self.slots[i].detaching_until.max(self.now) - self.now;
+                    total_delay = begin + total_delay + self.rng.range(50, 150);
+                    self.slots[i].detaching_until = self.now + total_delay;
                 }
-                let done = self.now + second;
-                self.at(
-                    first,
-                    WorldEvent::CutReceiver {
+                let done_at = self.now + total_delay;
+                self.schedule(
+                    stop_delay,
+                    SimEvent::StopWalReceiver {
                         slot: i,
                         boot,
-                        done,
+                        done_at,
                     },
                 );
             }
@@ -115,39 +115,39 @@ impl World {
                 let pg = &mut self.slots[i].pg;
                 if pg.state == PostgresState::Standby {
                     pg.upstream = Some(upstream);
-                    pg.follow += 1;
-                    pg.refused = None;
-                    let follow = pg.follow;
+                    pg.follow_generation += 1;
+                    pg.rejected_since = None;
+                    let follow = pg.follow_generation;
                     let (connection, id) = (pg.connection.take(), self.slots[i].id);
-                    if let Some(c) = connection {
-                        self.hang_up(i, id, &c);
+                    if let Some(closed) = connection {
+                        self.close_connection(i, id, &closed);
                     }
                     let delay = self.rng.range(1, 30);
-                    self.at(delay, WorldEvent::Connect { slot: i, follow });
+                    self.schedule(delay, SimEvent::Connect { slot: i, follow_generation: follow });
                 }
             }
             Effect::Rebuild { from, history } => {
                 self.stop_postgres(i, PostgresState::Down);
                 // A clone deletes the old data directory, while a rewind that has not started
                 // leaves it intact.
-                let (kind, share) = (self.rng.range(0, 3), self.rng.range(0, 100) as usize);
+                let (kind, percent) = (self.rng.range(0, 3), self.rng.range(0, 100) as usize);
                 let pg = &mut self.slots[i].pg;
                 if kind == 0 {
-                    pg.copy = false;
+                    pg.has_data = false;
                 } else if kind == 1 {
                     // An interrupted rewind leaves a data directory that starts but lacks some of
                     // its WAL.
-                    let most = pg.wal.recs.len() * share / 100;
-                    pg.wal.recs.truncate(most.max(1));
+                    let retained = pg.wal.records.len() * percent / 100;
+                    pg.wal.records.truncate(retained.max(1));
                     pg.wal
-                        .lines
-                        .retain(|(_, start)| *start == 0 || *start < most);
+                        .timelines
+                        .retain(|(_, start)| *start == 0 || *start < retained);
                 }
                 let delay = self.rng.range(50, 1_500);
                 let run = self.slots[i].pg.run;
-                self.at(
+                self.schedule(
                     delay,
-                    WorldEvent::Copied {
+                    SimEvent::RebuildDone {
                         slot: i,
                         boot,
                         run,
@@ -156,36 +156,36 @@ impl World {
                     },
                 );
             }
-            Effect::Enforce(rule) => {
+            Effect::EnforceQuorum(quorum) => {
                 let until = self.rng.range(1, 60);
                 let pg = &mut self.slots[i].pg;
-                if pg.runs() {
-                    pg.rules.push(rule.clone());
+                if pg.is_running() {
+                    pg.quorums.push(quorum.clone());
                     let at = (self.now + until).max(pg.enforced_at + 1);
                     pg.enforced_at = at;
                     let run = pg.run;
                     let delay = at - self.now;
-                    self.at(
+                    self.schedule(
                         delay,
-                        WorldEvent::Enforced {
+                        SimEvent::QuorumEnforced {
                             slot: i,
                             boot,
                             run,
-                            rule,
+                            quorum,
                         },
                     );
                 }
             }
             Effect::Promote => self.promote(i),
-            Effect::Serve { until } => {
+            Effect::ExtendLease { until } => {
                 let now = self.now;
                 let pg = &mut self.slots[i].pg;
-                if pg.leads() {
-                    pg.until = until;
+                if pg.is_primary() {
+                    pg.lease_expiry = until;
                     let run = pg.run;
-                    self.at(
+                    self.schedule(
                         until.saturating_sub(now),
-                        WorldEvent::Expire { slot: i, run },
+                        SimEvent::LeaseExpiry { slot: i, run },
                     );
                 }
             }
@@ -193,12 +193,12 @@ impl World {
                 let pg = &mut self.slots[i].pg;
                 if pg.state == PostgresState::Primary {
                     pg.state = PostgresState::Stopping;
-                    let (id, term, run, now) = (self.ids + 1, pg.term, pg.run, self.now);
-                    self.ids = id;
+                    let (id, term, run, now) = (self.last_id + 1, pg.term, pg.run, self.now);
+                    self.last_id = id;
                     self.slots[i].pg.wal.append(id, term, false);
-                    self.at(
+                    self.schedule(
                         20,
-                        WorldEvent::Closing {
+                        SimEvent::ShutdownProgress {
                             slot: i,
                             boot,
                             run,
@@ -207,18 +207,18 @@ impl World {
                     );
                 }
             }
-            Effect::Tell(_) => {}
+            Effect::Report(_) => {}
         }
     }
 
     /// Returns the term and start of each era that actually began. A member can record the era of a
     /// candidate that then followed another instance instead of being promoted, and can pass that
     /// era on. No WAL belongs to such an era.
-    pub fn begun(&self, history: &[Era]) -> Vec<(Term, Lsn)> {
-        let real = |e: &&Era| e.term == 1 || self.oracle.promoted.contains_key(&e.term);
+    pub fn begun_eras(&self, history: &[Era]) -> Vec<(Term, Lsn)> {
+        let has_begun = |e: &&Era| e.term == 1 || self.oracle.promoted.contains_key(&e.term);
         history
             .iter()
-            .filter(real)
+            .filter(has_begun)
             .map(|e| (e.term, e.start))
             .collect()
     }
@@ -230,56 +230,56 @@ impl World {
     /// have less WAL (seed 19192). Refusing would leave the store without a primary if no other
     /// instance is eligible. The extra WAL precedes every later acknowledged commit. A standby that
     /// differs there is rejected by PostgreSQL's timeline check and re-cloned.
-    pub fn named(&self, said: &[(Term, Lsn)], eras: &[(Term, Lsn)]) -> bool {
-        let counts =
-            |era: &&(Term, Lsn)| said.contains(era) || self.oracle.first.contains_key(&era.0);
-        eras.iter().filter(counts).eq(said)
+    pub fn history_matches(&self, reported: &[(Term, Lsn)], eras: &[(Term, Lsn)]) -> bool {
+        let is_required =
+            |era: &&(Term, Lsn)| reported.contains(era) || self.oracle.first_commit_at.contains_key(&era.0);
+        eras.iter().filter(is_required).eq(reported)
     }
 
     /// Checks an outgoing message. In particular, the WAL state in a vote must match the voter's
     /// actual WAL.
-    pub fn check_sent(&mut self, i: usize, message: &Message<V>) {
+    pub fn check_outgoing_message(&mut self, i: usize, message: &Message<SimId>) {
         if let Message::Accept { configuration, .. } = message {
-            self.oracle.configuration(configuration);
+            self.oracle.check_configuration(configuration);
         }
         if let Message::Heartbeat { configuration, .. } = message {
-            self.oracle.agreed = self.oracle.agreed.max(configuration.at());
+            self.oracle.committed = self.oracle.committed.max(configuration.term_version());
         }
         if let Message::Vote {
-            copy: Some(copy),
-            configuration: Some(c),
+            wal: Some(reported_wal),
+            configuration: Some(config),
             ..
         } = message
-            && c.at() >= self.oracle.agreed
-            && (c.primary == self.slots[i].id || c.sync.members.contains(&self.slots[i].id))
+            && config.term_version() >= self.oracle.committed
+            && (config.primary == self.slots[i].id || config.sync.members.contains(&self.slots[i].id))
         {
             let wal = &self.slots[i].pg.wal;
-            let eras = wal.eras(copy.history.first());
-            let said = self.begun(held(&copy.history, copy.end));
+            let eras = wal.eras(reported_wal.history.first());
+            let reported_eras = self.begun_eras(held_eras(&reported_wal.history, reported_wal.end));
             // A non-member may have kept streaming from an upstream that was promoted or followed
             // another instance. No later primary accepts it as a member, so only members are
             // checked.
-            let same = self.named(&said, &eras) && !said.is_empty();
-            if !self.slots[i].pg.copy || !wal.whole() || wal.end() != copy.end || !same {
-                let why = format!(
-                    "{i} votes {copy:?} but holds {eras:?} up to {} (contiguous: {}, has data: {})",
+            let eras_match = self.history_matches(&reported_eras, &eras) && !reported_eras.is_empty();
+            if !self.slots[i].pg.has_data || !wal.is_contiguous() || wal.end() != reported_wal.end || !eras_match {
+                let reason = format!(
+                    "{i} votes {reported_wal:?} but holds {eras:?} up to {} (contiguous: {}, has data: {})",
                     wal.end(),
-                    wal.whole(),
-                    self.slots[i].pg.copy
+                    wal.is_contiguous(),
+                    self.slots[i].pg.has_data
                 );
-                self.oracle.fail(why);
+                self.oracle.fail(reason);
             }
         }
     }
 
     /// Starts PostgreSQL if it is stopped and should run as a standby.
-    pub fn keep_running(&mut self, i: usize) {
+    pub fn ensure_postgres_running(&mut self, i: usize) {
         let slot = &mut self.slots[i];
         let Some(node) = &slot.node else { return };
         let idle = matches!(slot.pg.state, PostgresState::Down | PostgresState::Stopped)
-            && slot.pg.reported
-            && slot.pg.copy;
-        if !idle || slot.starting || node.wanted() != Wanted::Standby {
+            && slot.pg.exit_reported
+            && slot.pg.has_data;
+        if !idle || slot.starting || node.desired_mode() != DesiredMode::Standby {
             return;
         }
         slot.starting = true;
@@ -287,10 +287,10 @@ impl World {
         let run = slot.pg.run;
         let slow = if slot.pg.slow { 1_500 } else { 0 };
         let delay = self.rng.range(20, 250) + slow;
-        self.at(delay, WorldEvent::Started { slot: i, run });
+        self.schedule(delay, SimEvent::PostgresStarted { slot: i, run });
     }
 
-    pub fn started(&mut self, i: usize, run: u64) {
+    pub fn on_postgres_started(&mut self, i: usize, run: u64) {
         let slot = &mut self.slots[i];
         if slot.pg.run != run || slot.pg.state != PostgresState::Starting {
             return;
@@ -298,14 +298,14 @@ impl World {
         slot.pg.state = PostgresState::Standby;
         slot.starting = false;
         let (boot, end) = (slot.boot, slot.pg.wal.end());
-        self.step_if(i, boot, Event::Standby { end });
+        self.deliver_if_same_boot(i, boot, Event::StandbyStarted { end });
     }
 
-    pub fn step_if(&mut self, i: usize, boot: u64, event: Event<V>) {
-        self.tell(i, boot, None, event);
+    pub fn deliver_if_same_boot(&mut self, i: usize, boot: u64, event: Event<SimId>) {
+        self.deliver_event(i, boot, None, event);
     }
 
-    pub fn cut_receiver(&mut self, i: usize, boot: u64) {
+    pub fn stop_wal_receiver(&mut self, i: usize, boot: u64) {
         if self.slots[i].boot != boot {
             return;
         }
@@ -316,20 +316,20 @@ impl World {
             }
             _ => {
                 pg.upstream = None;
-                pg.follow += 1;
-                pg.wal.torn = 0;
+                pg.follow_generation += 1;
+                pg.wal.partial_bytes = 0;
                 let (connection, id) = (pg.connection.take(), self.slots[i].id);
-                if let Some(c) = connection {
-                    self.hang_up(i, id, &c);
+                if let Some(closed) = connection {
+                    self.close_connection(i, id, &closed);
                 }
             }
         }
     }
 
-    pub fn cut_done(&mut self, i: usize, boot: u64) {
+    pub fn finish_detach(&mut self, i: usize, boot: u64) {
         let pg = &self.slots[i].pg;
         let end = matches!(pg.state, PostgresState::Standby | PostgresState::Stopped)
             .then(|| pg.wal.end());
-        self.step_if(i, boot, Event::Cut { end });
+        self.deliver_if_same_boot(i, boot, Event::Detached { end });
     }
 }

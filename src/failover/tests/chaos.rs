@@ -2,32 +2,32 @@
 
 use std::collections::BTreeSet;
 
-use super::events::WorldEvent;
+use super::events::SimEvent;
 use super::plan::FaultKind;
-use super::postgres::V;
-use super::world::{WITNESS, World};
-use crate::planted::Mistake;
+use super::postgres::SimId;
+use super::world::{WITNESS_SLOT, World};
+use crate::planted::Mutation;
 use crate::{Durability, Event, Node, Role};
 
 impl World {
-    pub fn chaos(&mut self) {
-        if self.quiet {
+    pub fn inject_fault(&mut self) {
+        if self.faults_disabled {
             return;
         }
-        let pause = self.rng.range(20, self.plan.pause);
-        self.at(pause, WorldEvent::Chaos);
+        let interval = self.rng.range(20, self.plan.max_fault_interval);
+        self.schedule(interval, SimEvent::InjectFault);
         let kinds = self.plan.kinds.clone();
         let Some(kind) = self.rng.pick(&kinds) else {
             return;
         };
         // Target the primary half of the time, if there is one.
         let count = self.slots.len() as u64;
-        let leader = self.slots.iter().position(|s| s.pg.leads());
-        let any = self.rng.range(0, count) as usize;
+        let primary = self.slots.iter().position(|s| s.pg.is_primary());
+        let random_slot = self.rng.range(0, count) as usize;
         let i = if self.rng.one_in(2) {
-            leader.unwrap_or(any)
+            primary.unwrap_or(random_slot)
         } else {
-            any
+            random_slot
         };
         self.log(|| format!("{kind:?} {i}"));
         match kind {
@@ -35,121 +35,121 @@ impl World {
                 if self.slots[i].up {
                     self.crash(i);
                     let delay = self.rng.range(30, 4_000);
-                    self.at(delay, WorldEvent::Restart { slot: i });
+                    self.schedule(delay, SimEvent::Restart { slot: i });
                     if self.rng.one_in(2) {
-                        self.death_seen(i);
+                        self.report_peer_down(i);
                     }
                 }
             }
-            FaultKind::PostgresCrash => self.postgres_crash(i, true),
+            FaultKind::PostgresCrash => self.crash_postgres(i, true),
             FaultKind::Freeze => {
                 if self.slots[i].up && !self.slots[i].frozen {
-                    self.oracle.honest = false;
+                    self.oracle.timing_holds = false;
                     self.slots[i].frozen = true;
                     let delay = self.rng.range(50, 4_000);
-                    self.at(delay, WorldEvent::Thaw { slot: i });
+                    self.schedule(delay, SimEvent::Thaw { slot: i });
                 }
             }
-            FaultKind::CutOneWay => {
+            FaultKind::OneWayPartition => {
                 let j = self.rng.range(0, count) as usize;
-                self.block(i, j);
+                self.block_link(i, j);
             }
             FaultKind::Isolate => {
-                let alone = self.rng.one_in(2);
+                let isolate_fully = self.rng.one_in(2);
                 for j in 0..count as usize {
-                    if alone || self.rng.one_in(2) {
-                        self.block(i, j);
-                        self.block(j, i);
+                    if isolate_fully || self.rng.one_in(2) {
+                        self.block_link(i, j);
+                        self.block_link(j, i);
                     }
                 }
                 if self.rng.one_in(3) {
-                    self.block(i, WITNESS);
+                    self.block_link(i, WITNESS_SLOT);
                 }
             }
-            FaultKind::Witness => self.block(i, WITNESS),
-            FaultKind::Wipe => self.wipe(i),
-            FaultKind::LoseCopy => {
-                if self.plan.wipes > 0
-                    && self.short_of().is_none()
+            FaultKind::WitnessUnreachable => self.block_link(i, WITNESS_SLOT),
+            FaultKind::WipeVolume => self.wipe_volume(i),
+            FaultKind::LoseDataDirectory => {
+                if self.plan.wipes_left > 0
+                    && self.unhealthy_reason().is_none()
                     && self.slots[i].up
-                    && self.wish.may_be_primary.len() == self.slots.len()
+                    && self.desired.may_be_primary.len() == self.slots.len()
                 {
-                    self.plan.wipes -= 1;
+                    self.plan.wipes_left -= 1;
                     self.stop_postgres(i, super::postgres::PostgresState::Down);
-                    self.slots[i].pg.copy = false;
+                    self.slots[i].pg.has_data = false;
                     let boot = self.slots[i].boot;
                     let run = Some(self.slots[i].pg.run);
-                    self.at(
+                    self.schedule(
                         5,
-                        WorldEvent::Tell {
+                        SimEvent::NodeEvent {
                             slot: i,
                             boot,
                             run,
-                            event: Event::Lost { wiped: true },
+                            event: Event::PostgresLost { wiped: true },
                         },
                     );
                 }
             }
-            FaultKind::Join => {
+            FaultKind::ToggleVoter => {
                 let id = self.slots[i].id;
-                if !self.wish.voters.remove(&id) {
-                    self.wish.voters.insert(id);
+                if !self.desired.voters.remove(&id) {
+                    self.desired.voters.insert(id);
                 }
                 // Keep the eligible instances as voters. A store without one would legitimately
                 // stay down.
-                if self.wish.may_be_primary.contains(&id)
-                    && self.wish.may_be_primary.len() < self.slots.len()
-                    || self.wish.voters.len() < 3
+                if self.desired.may_be_primary.contains(&id)
+                    && self.desired.may_be_primary.len() < self.slots.len()
+                    || self.desired.voters.len() < 3
                 {
-                    self.wish.voters.insert(id);
+                    self.desired.voters.insert(id);
                 }
-                self.wish_again();
+                self.broadcast_desired();
             }
-            FaultKind::Policy => {
-                let ids: Vec<V> = self.slots.iter().map(|s| s.id).collect();
-                let may: BTreeSet<V> = ids.into_iter().filter(|_| !self.rng.one_in(3)).collect();
-                if self.short_of().is_none() {
+            FaultKind::ChangePolicy => {
+                let ids: Vec<SimId> = self.slots.iter().map(|s| s.id).collect();
+                let eligible: BTreeSet<SimId> = ids.into_iter().filter(|_| !self.rng.one_in(3)).collect();
+                if self.unhealthy_reason().is_none() {
                     let ids = self.slots.iter().map(|s| s.id);
-                    self.wish.barred = ids.filter(|id| !may.contains(id)).collect();
-                    self.wish.may_be_primary = may;
+                    self.desired.barred = ids.filter(|id| !eligible.contains(id)).collect();
+                    self.desired.may_be_primary = eligible;
                 }
-                self.wish_again();
+                self.broadcast_desired();
             }
-            FaultKind::Durability => {
-                self.wish.durability = match self.wish.durability {
+            FaultKind::ToggleDurability => {
+                self.desired.durability = match self.desired.durability {
                     Durability::Required => Durability::Preferred,
                     Durability::Preferred => Durability::Required,
                 };
-                self.wish_again();
+                self.broadcast_desired();
             }
-            FaultKind::HandOver => {
+            FaultKind::Switchover => {
                 let j = self.rng.range(0, count) as usize;
-                let to = self.rng.one_in(2).then(|| self.slots[j].id);
-                self.step(i, Event::HandOver(to));
+                let target = self.rng.one_in(2).then(|| self.slots[j].id);
+                self.step(i, Event::Switchover(target));
             }
-            FaultKind::FalseDeath => {
-                self.oracle.honest = false;
-                self.death_seen(i);
+            FaultKind::FalseDownReport => {
+                self.oracle.timing_holds = false;
+                self.report_peer_down(i);
             }
-            FaultKind::TrueDeath => {
+            FaultKind::ReportedCrash => {
                 if self.slots[i].up {
                     self.crash(i);
-                    self.death_seen(i);
+                    self.report_peer_down(i);
                     let delay = self.rng.range(30, 4_000);
-                    self.at(delay, WorldEvent::Restart { slot: i });
+                    self.schedule(delay, SimEvent::Restart { slot: i });
                 }
             }
-            FaultKind::ClusterCut | FaultKind::ClusterLost | FaultKind::ClusterSetBack => {
-                self.cluster_fault(kind, i);
+            FaultKind::ClusterPartition | FaultKind::ClusterOutage | FaultKind::ClusterRollback => {
+                self.inject_cluster_fault(kind, i);
             }
-            FaultKind::Slow => self.slots[i].pg.slow = !self.slots[i].pg.slow,
+            FaultKind::ToggleSlow => self.slots[i].pg.slow = !self.slots[i].pg.slow,
             FaultKind::Fence => {
                 self.step(i, Event::Fence(true));
                 let boot = self.slots[i].boot;
                 let delay = self.rng.range(100, 4_000);
-                self.at(
+                self.schedule(
                     delay,
-                    WorldEvent::Tell {
+                    SimEvent::NodeEvent {
                         slot: i,
                         boot,
                         run: None,
@@ -160,103 +160,103 @@ impl World {
         }
     }
 
-    fn death_seen(&mut self, i: usize) {
+    fn report_peer_down(&mut self, i: usize) {
         let dead = self.slots[i].id;
         for j in 0..self.slots.len() {
-            if j != i && self.rng.one_in(2) && self.reaches(j, i) {
+            if j != i && self.rng.one_in(2) && self.can_reach(j, i) {
                 let boot = self.slots[j].boot;
                 let delay = self.rng.range(1, 200);
                 // A late report can arrive after the instance has restarted.
                 if delay > 30 {
-                    self.oracle.honest = false;
+                    self.oracle.timing_holds = false;
                 }
-                self.at(
+                self.schedule(
                     delay,
-                    WorldEvent::Tell {
+                    SimEvent::NodeEvent {
                         slot: j,
                         boot,
                         run: None,
-                        event: Event::Dead(dead),
+                        event: Event::PeerDown(dead),
                     },
                 );
             }
         }
     }
 
-    pub fn block(&mut self, a: usize, b: usize) {
+    pub fn block_link(&mut self, a: usize, b: usize) {
         if a != b {
             self.blocked.insert((a, b));
             let delay = self.rng.range(50, 4_000);
-            self.at(delay, WorldEvent::Heal { a, b });
+            self.schedule(delay, SimEvent::HealLink { a, b });
         }
     }
 
     /// Replaces the volume, which creates a new voter in the same slot. Does nothing unless the
     /// other instances hold all data.
-    fn wipe(&mut self, i: usize) {
-        let needless = self.short_of().is_none() || self.spare(i);
-        if self.plan.wipes == 0
-            || !needless
-            || self.wish.may_be_primary.len() < self.slots.len()
-            || self.wish.voters.len() < 3
+    fn wipe_volume(&mut self, i: usize) {
+        let is_safe = self.unhealthy_reason().is_none() || self.is_expendable(i);
+        if self.plan.wipes_left == 0
+            || !is_safe
+            || self.desired.may_be_primary.len() < self.slots.len()
+            || self.desired.voters.len() < 3
         {
             return;
         }
-        self.plan.wipes -= 1;
+        self.plan.wipes_left -= 1;
         let old = self.slots[i].id;
-        let kept = self.mistake == Some(Mistake::IdentityKept);
-        let new = if kept { old } else { old + 100 };
+        let keep_identity = self.mutation == Some(Mutation::IdentityKept);
+        let new = if keep_identity { old } else { old + 100 };
         self.crash(i);
         let slot = &mut self.slots[i];
         slot.id = new;
-        slot.disk = crate::Durable::default();
+        slot.disk = crate::PersistentState::default();
         slot.pg.wal = super::postgres::Wal::default();
-        slot.pg.copy = false;
-        let wish = &mut self.wish;
-        for set in [&mut wish.voters, &mut wish.may_be_primary, &mut wish.barred] {
+        slot.pg.has_data = false;
+        let desired = &mut self.desired;
+        for set in [&mut desired.voters, &mut desired.may_be_primary, &mut desired.barred] {
             if set.remove(&old) {
                 set.insert(new);
             }
         }
         let delay = self.rng.range(50, 3_000);
-        self.at(delay, WorldEvent::Restart { slot: i });
-        self.wish_again();
+        self.schedule(delay, SimEvent::Restart { slot: i });
+        self.broadcast_desired();
     }
 
     /// Returns whether the instance is neither the primary nor a synchronous standby of an
     /// otherwise stable store, so that its volume can be lost safely.
-    fn spare(&self, i: usize) -> bool {
-        let wanted = &self.wish.voters;
+    fn is_expendable(&self, i: usize) -> bool {
+        let desired_voters = &self.desired.voters;
         self.slots.iter().any(|s| {
             let Some(Role::Primary(p)) = s.node.as_ref().map(Node::role) else {
                 return false;
             };
-            let c = &p.committed;
-            let (id, others) = (self.slots[i].id, self.slots.iter().filter(|o| o.up).count());
-            s.pg.leads()
-                && self.now < s.pg.until
-                && p.change.is_none()
+            let config = &p.committed;
+            let (id, running_count) = (self.slots[i].id, self.slots.iter().filter(|o| o.up).count());
+            s.pg.is_primary()
+                && self.now < s.pg.lease_expiry
+                && p.reconfiguration.is_none()
                 && p.renewal.is_none()
-                && c.voters == *wanted
-                && others == self.slots.len()
-                && c.primary != id
-                && !c.sync.members.contains(&id)
-                && c.sync.members.len() >= c.sync.acks
+                && config.voters == *desired_voters
+                && running_count == self.slots.len()
+                && config.primary != id
+                && !config.sync.members.contains(&id)
+                && config.sync.members.len() >= config.sync.acks
         })
     }
 
     /// Delivers the desired configuration to all instances.
-    pub fn wish_again(&mut self) {
+    pub fn broadcast_desired(&mut self) {
         for i in 0..self.slots.len() {
-            let wish = self.wish_known_to(i);
+            let desired = self.desired_known_to(i);
             let (boot, delay) = (self.slots[i].boot, self.rng.range(1, 100));
-            self.at(
+            self.schedule(
                 delay,
-                WorldEvent::Tell {
+                SimEvent::NodeEvent {
                     slot: i,
                     boot,
                     run: None,
-                    event: Event::Wish(wish),
+                    event: Event::SpecChanged(desired),
                 },
             );
         }
@@ -265,13 +265,13 @@ impl World {
     /// Repairs all faults and stops injecting new ones.
     pub fn repair(&mut self) {
         self.log(|| "--- repaired".to_owned());
-        self.quiet = true;
+        self.faults_disabled = true;
         self.blocked.clear();
-        let all: BTreeSet<V> = self.slots.iter().map(|s| s.id).collect();
-        self.wish.may_be_primary.clone_from(&all);
-        self.wish.barred.clear();
-        self.wish.voters = all;
-        self.wish.voters.extend(self.wish.witness);
+        let all: BTreeSet<SimId> = self.slots.iter().map(|s| s.id).collect();
+        self.desired.may_be_primary.clone_from(&all);
+        self.desired.barred.clear();
+        self.desired.voters = all;
+        self.desired.voters.extend(self.desired.witness);
         for i in 0..self.slots.len() {
             self.slots[i].pg.slow = false;
             self.thaw(i);
@@ -279,9 +279,9 @@ impl World {
                 self.start(i);
             }
             let boot = self.slots[i].boot;
-            self.at(
+            self.schedule(
                 1,
-                WorldEvent::Tell {
+                SimEvent::NodeEvent {
                     slot: i,
                     boot,
                     run: None,
@@ -289,6 +289,6 @@ impl World {
                 },
             );
         }
-        self.wish_again();
+        self.broadcast_desired();
     }
 }

@@ -12,44 +12,44 @@ mod state;
 use stateright::{Model, Property};
 
 use scenario::Scenario;
-use state::{ANOTHER, Action, Failure, State};
+use state::{LATER_PRIMARY_COMMITS, Action, Violation, State};
 
 impl Model for Scenario {
     type State = State;
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        vec![self.first()]
+        vec![self.initial_state()]
     }
 
-    fn actions(&self, s: &State, actions: &mut Vec<Action>) {
-        actions::possible(s, actions);
+    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
+        actions::enabled_actions(state, actions);
     }
 
-    fn next_state(&self, s: &State, action: Action) -> Option<State> {
-        self.perform(s, action)
+    fn next_state(&self, state: &State, action: Action) -> Option<State> {
+        self.apply(state, action)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("nothing acknowledged is lost", |_, s: &State| {
-                s.failure != Some(Failure::Lost)
+            Property::always("nothing acknowledged is lost", |_, state: &State| {
+                state.failure != Some(Violation::CommitLost)
             }),
-            Property::always("one configuration per term and version", |_, s: &State| {
-                s.failure != Some(Failure::TwoConfigurations)
+            Property::always("one configuration per term and version", |_, state: &State| {
+                state.failure != Some(Violation::TwoConfigurations)
             }),
-            Property::always("one primary per term", |_, s: &State| {
-                s.failure != Some(Failure::TwoPrimaries)
+            Property::always("one primary per term", |_, state: &State| {
+                state.failure != Some(Violation::TwoPrimaries)
             }),
-            Property::always("no promotion outside may_be_primary", |_, s: &State| {
-                s.failure != Some(Failure::NotPermitted)
+            Property::always("no promotion outside may_be_primary", |_, state: &State| {
+                state.failure != Some(Violation::NotPermitted)
             }),
             Property::always(
                 "no promotion before the quorum is enforced",
-                |_, s: &State| s.failure != Some(Failure::Unruled),
+                |_, state: &State| state.failure != Some(Violation::QuorumNotEnforced),
             ),
-            Property::sometimes(ANOTHER, |_, s: &State| {
-                s.acknowledged.iter().any(|(term, _, _)| *term > 1)
+            Property::sometimes(LATER_PRIMARY_COMMITS, |_, state: &State| {
+                state.acknowledged.iter().any(|(term, _, _)| *term > 1)
             }),
         ]
     }

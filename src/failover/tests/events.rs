@@ -1,83 +1,83 @@
 //! The events in the simulation's queue.
 
-use super::postgres::{Rec, V};
-use crate::{Configuration, Event, History, Message, Millis, Register, Rule};
+use super::postgres::{WalRecord, SimId};
+use crate::{Configuration, Event, EraHistory, Message, Millis, WitnessState, SyncQuorum};
 
 #[derive(Clone, Debug)]
-pub enum WorldEvent {
+pub enum SimEvent {
     Tick {
         slot: usize,
         boot: u64,
     },
     Deliver {
         slot: usize,
-        from: V,
-        to: V,
-        message: Message<V>,
+        from: SimId,
+        to: SimId,
+        message: Message<SimId>,
     },
     /// An event for the node that was started as `boot`. Dropped if the instance, or the given run
     /// of PostgreSQL, has restarted.
-    Tell {
+    NodeEvent {
         slot: usize,
         boot: u64,
         run: Option<u64>,
-        event: Event<V>,
+        event: Event<SimId>,
     },
     /// Stops the WAL receiver. The completion is reported at `done_at` or later. An instance that
     /// was frozen in the meantime performs both steps late, but in this order.
-    CutReceiver {
+    StopWalReceiver {
         slot: usize,
         boot: u64,
-        done: Millis,
+        done_at: Millis,
     },
-    CutDone {
+    DetachDone {
         slot: usize,
         boot: u64,
     },
-    Started {
+    PostgresStarted {
         slot: usize,
         run: u64,
     },
     Connect {
         slot: usize,
-        follow: u64,
+        follow_generation: u64,
     },
-    Pull {
+    PullWal {
         slot: usize,
         connection: u64,
     },
-    Arrive {
+    WalArrived {
         slot: usize,
         connection: u64,
-        recs: Vec<Rec>,
-        torn: u64,
-        lines: Vec<(u32, usize)>,
-        newest: u32,
+        records: Vec<WalRecord>,
+        partial_bytes: u64,
+        timelines: Vec<(u32, usize)>,
+        max_timeline: u32,
     },
     Ack {
         slot: usize,
         run: u64,
-        from: V,
+        from: SimId,
         connection: u64,
         flushed: u64,
     },
-    Closed {
+    ConnectionClosed {
         slot: usize,
         run: u64,
-        from: V,
+        from: SimId,
         connection: u64,
     },
-    Enforced {
+    QuorumEnforced {
         slot: usize,
         boot: u64,
         run: u64,
-        rule: Rule<V>,
+        quorum: SyncQuorum<SimId>,
     },
     Promoted {
         slot: usize,
         boot: u64,
         run: u64,
-        configuration: Configuration<V>,
+        configuration: Configuration<SimId>,
     },
     Write {
         slot: usize,
@@ -88,18 +88,18 @@ pub enum WorldEvent {
         boot: u64,
         run: u64,
     },
-    Expire {
+    LeaseExpiry {
         slot: usize,
         run: u64,
     },
-    Copied {
+    RebuildDone {
         slot: usize,
         boot: u64,
         run: u64,
-        from: V,
-        history: History,
+        from: SimId,
+        history: EraHistory,
     },
-    Closing {
+    ShutdownProgress {
         slot: usize,
         boot: u64,
         run: u64,
@@ -107,33 +107,33 @@ pub enum WorldEvent {
     },
     /// The first step of a witness request, which reads the object and later writes it back with
     /// compare-and-swap.
-    Read {
+    WitnessRead {
         slot: usize,
         boot: u64,
-        message: Option<Message<V>>,
-        asked: Millis,
+        message: Option<Message<SimId>>,
+        read_started_at: Millis,
     },
-    Decide {
+    WitnessReadDone {
         slot: usize,
         boot: u64,
-        message: Option<Message<V>>,
-        asked: Millis,
+        message: Option<Message<SimId>>,
+        read_started_at: Millis,
         version: u64,
-        register: Register<V>,
+        witness: WitnessState<SimId>,
     },
-    WriteBack {
+    WitnessWrite {
         slot: usize,
         boot: u64,
         version: u64,
-        register: Register<V>,
-        answer: Message<V>,
+        witness: WitnessState<SimId>,
+        response: Message<SimId>,
     },
-    Watch {
+    PollWitness {
         slot: usize,
         boot: u64,
     },
     /// The instance receives the desired voters of the other clusters.
-    Hear {
+    PollClusters {
         slot: usize,
         boot: u64,
     },
@@ -143,45 +143,45 @@ pub enum WorldEvent {
     Thaw {
         slot: usize,
     },
-    Chaos,
-    Heal {
+    InjectFault,
+    HealLink {
         a: usize,
         b: usize,
     },
 }
 
-impl WorldEvent {
+impl SimEvent {
     /// Returns the slot that handles this event. The event is postponed while that instance is
     /// frozen.
     pub fn slot(&self) -> Option<usize> {
         match self {
             Self::Tick { slot, .. }
             | Self::Deliver { slot, .. }
-            | Self::Tell { slot, .. }
-            | Self::CutReceiver { slot, .. }
-            | Self::CutDone { slot, .. }
-            | Self::Started { slot, .. }
+            | Self::NodeEvent { slot, .. }
+            | Self::StopWalReceiver { slot, .. }
+            | Self::DetachDone { slot, .. }
+            | Self::PostgresStarted { slot, .. }
             | Self::Connect { slot, .. }
-            | Self::Pull { slot, .. }
-            | Self::Arrive { slot, .. }
+            | Self::PullWal { slot, .. }
+            | Self::WalArrived { slot, .. }
             | Self::Ack { slot, .. }
-            | Self::Closed { slot, .. }
-            | Self::Enforced { slot, .. }
+            | Self::ConnectionClosed { slot, .. }
+            | Self::QuorumEnforced { slot, .. }
             | Self::Promoted { slot, .. }
             | Self::Write { slot, .. }
             | Self::Poll { slot, .. }
-            | Self::Expire { slot, .. }
-            | Self::Copied { slot, .. }
-            | Self::Closing { slot, .. }
-            | Self::Decide { slot, .. }
-            | Self::Hear { slot, .. }
-            | Self::Watch { slot, .. } => Some(*slot),
-            Self::Read { .. }
-            | Self::WriteBack { .. }
+            | Self::LeaseExpiry { slot, .. }
+            | Self::RebuildDone { slot, .. }
+            | Self::ShutdownProgress { slot, .. }
+            | Self::WitnessReadDone { slot, .. }
+            | Self::PollClusters { slot, .. }
+            | Self::PollWitness { slot, .. } => Some(*slot),
+            Self::WitnessRead { .. }
+            | Self::WitnessWrite { .. }
             | Self::Restart { .. }
             | Self::Thaw { .. }
-            | Self::Chaos
-            | Self::Heal { .. } => None,
+            | Self::InjectFault
+            | Self::HealLink { .. } => None,
         }
     }
 }

@@ -1,30 +1,30 @@
 //! Dispatches simulation events to their handlers.
 
-use super::events::WorldEvent;
-use super::postgres::{PostgresState, V};
-use super::world::{WITNESS, World};
-use crate::planted::Mistake;
-use crate::{Event, Message, Millis, Register};
+use super::events::SimEvent;
+use super::postgres::{PostgresState, SimId};
+use super::world::{WITNESS_SLOT, World};
+use crate::planted::Mutation;
+use crate::{Event, Message, Millis, WitnessState};
 
 impl World {
-    pub fn handle(&mut self, ev: WorldEvent) {
-        if let Some(i) = ev.slot()
+    pub fn handle(&mut self, sim_event: SimEvent) {
+        if let Some(i) = sim_event.slot()
             && self.slots[i].frozen
         {
             // Input for a frozen instance waits in buffers.
-            self.slots[i].held.push(ev);
+            self.slots[i].postponed.push(sim_event);
             return;
         }
-        match ev {
-            WorldEvent::Tick { slot, boot } => {
+        match sim_event {
+            SimEvent::Tick { slot, boot } => {
                 if self.slots[slot].boot == boot && self.slots[slot].up {
-                    let next = self.rng.range(8, 25);
-                    self.at(next, WorldEvent::Tick { slot, boot });
+                    let interval = self.rng.range(8, 25);
+                    self.schedule(interval, SimEvent::Tick { slot, boot });
                     self.step(slot, Event::Tick);
-                    self.keep_running(slot);
+                    self.ensure_postgres_running(slot);
                 }
             }
-            WorldEvent::Deliver {
+            SimEvent::Deliver {
                 slot,
                 from,
                 to,
@@ -34,40 +34,40 @@ impl World {
                     self.step(slot, Event::Message { from, message });
                 }
             }
-            WorldEvent::Tell {
+            SimEvent::NodeEvent {
                 slot,
                 boot,
                 run,
                 event,
-            } => self.tell(slot, boot, run, event),
-            WorldEvent::CutReceiver { slot, boot, done } => {
-                self.cut_receiver(slot, boot);
-                let rest = done.saturating_sub(self.now);
-                self.at(rest, WorldEvent::CutDone { slot, boot });
+            } => self.deliver_event(slot, boot, run, event),
+            SimEvent::StopWalReceiver { slot, boot, done_at } => {
+                self.stop_wal_receiver(slot, boot);
+                let remaining = done_at.saturating_sub(self.now);
+                self.schedule(remaining, SimEvent::DetachDone { slot, boot });
             }
-            WorldEvent::CutDone { slot, boot } => self.cut_done(slot, boot),
-            WorldEvent::Started { slot, run } => self.started(slot, run),
-            WorldEvent::Connect { slot, follow } => self.connect(slot, follow),
-            WorldEvent::Pull { slot, connection } => self.pull(slot, connection),
-            WorldEvent::Arrive {
+            SimEvent::DetachDone { slot, boot } => self.finish_detach(slot, boot),
+            SimEvent::PostgresStarted { slot, run } => self.on_postgres_started(slot, run),
+            SimEvent::Connect { slot, follow_generation } => self.connect(slot, follow_generation),
+            SimEvent::PullWal { slot, connection } => self.pull_wal(slot, connection),
+            SimEvent::WalArrived {
                 slot,
                 connection,
-                recs,
-                torn,
-                lines,
-                newest,
+                records,
+                partial_bytes,
+                timelines,
+                max_timeline,
             } => {
                 let pg = &mut self.slots[slot].pg;
                 if pg.connection.as_ref().is_some_and(|c| c.id == connection)
                     && pg.state == PostgresState::Standby
                 {
-                    pg.wal.receive(&recs, torn, &lines, newest);
-                    self.report(slot, connection);
+                    pg.wal.receive(&records, partial_bytes, &timelines, max_timeline);
+                    self.report_progress(slot, connection);
                     let delay = self.rng.range(1, 6);
-                    self.at(delay, WorldEvent::Pull { slot, connection });
+                    self.schedule(delay, SimEvent::PullWal { slot, connection });
                 }
             }
-            WorldEvent::Ack {
+            SimEvent::Ack {
                 slot,
                 run,
                 from,
@@ -80,10 +80,10 @@ impl World {
                     && sender.connection == connection
                 {
                     sender.flushed = sender.flushed.max(flushed);
-                    self.release(slot);
+                    self.acknowledge_commits(slot);
                 }
             }
-            WorldEvent::Closed {
+            SimEvent::ConnectionClosed {
                 slot,
                 run,
                 from,
@@ -99,109 +99,109 @@ impl World {
                     pg.senders.remove(&from);
                 }
             }
-            WorldEvent::Enforced {
+            SimEvent::QuorumEnforced {
                 slot,
                 boot,
                 run,
-                rule,
+                quorum,
             } => {
                 let pg = &mut self.slots[slot].pg;
                 if pg.run == run
-                    && pg.runs()
-                    && let Some(at) = pg.rules.iter().rposition(|r| *r == rule)
+                    && pg.is_running()
+                    && let Some(at) = pg.quorums.iter().rposition(|r| *r == quorum)
                 {
-                    let last = at + 1 == pg.rules.len();
-                    pg.rules.drain(..at);
+                    let is_latest = at + 1 == pg.quorums.len();
+                    pg.quorums.drain(..at);
                     let position = pg.wal.end();
-                    if last {
-                        self.tell(slot, boot, Some(run), Event::Enforced { rule, position });
+                    if is_latest {
+                        self.deliver_event(slot, boot, Some(run), Event::QuorumEnforced { quorum, position });
                     }
                 }
             }
-            WorldEvent::Promoted {
+            SimEvent::Promoted {
                 slot,
                 boot,
                 run,
                 configuration,
-            } => self.promoted(slot, boot, run, &configuration),
-            WorldEvent::Write { slot, run } => self.write(slot, run),
-            WorldEvent::Poll { slot, boot, run } => self.poll(slot, boot, run),
-            WorldEvent::Expire { slot, run } => {
+            } => self.finish_promotion(slot, boot, run, &configuration),
+            SimEvent::Write { slot, run } => self.write(slot, run),
+            SimEvent::Poll { slot, boot, run } => self.poll_standbys(slot, boot, run),
+            SimEvent::LeaseExpiry { slot, run } => {
                 // Models the watchdog of a stalled instance manager, which leaves no processes
                 // behind.
                 let pg = &self.slots[slot].pg;
-                if pg.run == run && pg.leads() && pg.until > 0 && self.now >= pg.until {
-                    self.postgres_crash(slot, false);
+                if pg.run == run && pg.is_primary() && pg.lease_expiry > 0 && self.now >= pg.lease_expiry {
+                    self.crash_postgres(slot, false);
                 }
             }
-            WorldEvent::Copied {
+            SimEvent::RebuildDone {
                 slot,
                 boot,
                 run,
                 from,
                 history,
-            } => self.copied(slot, boot, run, from, history),
-            WorldEvent::Closing {
+            } => self.finish_rebuild(slot, boot, run, from, history),
+            SimEvent::ShutdownProgress {
                 slot,
                 boot,
                 run,
                 since,
-            } => self.closing(slot, boot, run, since),
-            WorldEvent::Read {
+            } => self.continue_shutdown(slot, boot, run, since),
+            SimEvent::WitnessRead {
                 slot,
                 boot,
                 message,
-                asked,
+                read_started_at,
             } => {
-                if let Some((register, version)) = self.witness.clone()
-                    && self.connected(slot, WITNESS)
+                if let Some((witness, version)) = self.witness.clone()
+                    && self.is_connected(slot, WITNESS_SLOT)
                 {
-                    let delay = self.wire();
-                    self.at(
+                    let delay = self.network_delay();
+                    self.schedule(
                         delay,
-                        WorldEvent::Decide {
+                        SimEvent::WitnessReadDone {
                             slot,
                             boot,
                             message,
-                            asked,
+                            read_started_at,
                             version,
-                            register,
+                            witness,
                         },
                     );
                 }
             }
-            WorldEvent::Decide {
+            SimEvent::WitnessReadDone {
                 slot,
                 boot,
                 message,
-                asked,
+                read_started_at,
                 version,
-                register,
+                witness,
             } => {
-                self.decide(slot, boot, message, asked, version, register);
+                self.act_for_witness(slot, boot, message, read_started_at, version, witness);
             }
-            WorldEvent::WriteBack {
+            SimEvent::WitnessWrite {
                 slot,
                 boot,
                 version,
-                register,
-                answer,
+                witness,
+                response,
             } => {
                 if let Some((current, at)) = &mut self.witness
                     && *at == version
                 {
                     *at += 1;
-                    *current = register;
+                    *current = witness;
                     let from = current.me;
-                    if self.connected(slot, WITNESS) {
-                        let delay = self.wire();
+                    if self.is_connected(slot, WITNESS_SLOT) {
+                        let delay = self.network_delay();
                         let event = Event::Message {
                             from,
-                            message: answer,
+                            message: response,
                         };
-                        self.at(
+                        self.schedule(
                             delay,
-                            WorldEvent::Tell {
+                            SimEvent::NodeEvent {
                                 slot,
                                 boot,
                                 run: None,
@@ -211,22 +211,22 @@ impl World {
                     }
                 }
             }
-            WorldEvent::Watch { slot, boot } => {
+            SimEvent::PollWitness { slot, boot } => {
                 if self.slots[slot].boot == boot && self.slots[slot].up {
-                    self.ask_witness(slot, boot, None);
-                    let delay = self.timing.heartbeat;
-                    self.at(delay, WorldEvent::Watch { slot, boot });
+                    self.send_to_witness(slot, boot, None);
+                    let delay = self.timing.heartbeat_interval;
+                    self.schedule(delay, SimEvent::PollWitness { slot, boot });
                 }
             }
-            WorldEvent::Hear { slot, boot } => self.hear(slot, boot),
-            WorldEvent::Restart { slot } => {
+            SimEvent::PollClusters { slot, boot } => self.poll_clusters(slot, boot),
+            SimEvent::Restart { slot } => {
                 if !self.slots[slot].up {
                     self.start(slot);
                 }
             }
-            WorldEvent::Thaw { slot } => self.thaw(slot),
-            WorldEvent::Chaos => self.chaos(),
-            WorldEvent::Heal { a, b } => {
+            SimEvent::Thaw { slot } => self.thaw(slot),
+            SimEvent::InjectFault => self.inject_fault(),
+            SimEvent::HealLink { a, b } => {
                 self.blocked.remove(&(a, b));
             }
         }
@@ -239,54 +239,54 @@ impl World {
         self.log(|| format!("{i} thaws"));
         self.slots[i].frozen = false;
         let mut delay = 0;
-        for ev in std::mem::take(&mut self.slots[i].held) {
+        for sim_event in std::mem::take(&mut self.slots[i].postponed) {
             delay += self.rng.range(0, 2);
-            self.at(delay, ev);
+            self.schedule(delay, sim_event);
         }
     }
 
-    pub fn decide(
+    pub fn act_for_witness(
         &mut self,
         i: usize,
         boot: u64,
-        message: Option<Message<V>>,
-        asked: Millis,
+        message: Option<Message<SimId>>,
+        read_started_at: Millis,
         version: u64,
-        mut register: Register<V>,
+        mut witness: WitnessState<SimId>,
     ) {
         if self.slots[i].boot != boot || !self.slots[i].up {
             return;
         }
         let now = self.now;
-        self.slots[i].watch.note_beat(now, register.beat);
+        self.slots[i].witness_monitor.observe(now, witness.last_heartbeat);
         let Some(message) = message else { return };
         let slot = &self.slots[i];
-        let term = register.configuration.as_ref().map_or(0, |c| c.term);
-        let silent = slot.watch.silent(asked, self.timing.detection)
-            || slot.node.as_ref().is_some_and(|n| n.knows_dead(term))
-            || self.mistake == Some(Mistake::WitnessNotWatched);
-        let old = register.clone();
+        let term = witness.configuration.as_ref().map_or(0, |c| c.term);
+        let primary_silent = slot.witness_monitor.is_silent(read_started_at, self.timing.detection_timeout)
+            || slot.node.as_ref().is_some_and(|n| n.is_known_dead(term))
+            || self.mutation == Some(Mutation::WitnessNotWatched);
+        let previous = witness.clone();
         let from = slot.id;
-        let Some(answer) = register.answer(silent, &from, &message) else {
+        let Some(response) = witness.handle_message(primary_silent, &from, &message) else {
             return;
         };
-        if register == old {
+        if witness == previous {
             let event = Event::Message {
-                from: register.me,
-                message: answer,
+                from: witness.me,
+                message: response,
             };
-            return self.tell(i, boot, None, event);
+            return self.deliver_event(i, boot, None, event);
         }
-        if self.connected(i, WITNESS) {
-            let delay = self.wire();
-            self.at(
+        if self.is_connected(i, WITNESS_SLOT) {
+            let delay = self.network_delay();
+            self.schedule(
                 delay,
-                WorldEvent::WriteBack {
+                SimEvent::WitnessWrite {
                     slot: i,
                     boot,
                     version,
-                    register,
-                    answer,
+                    witness,
+                    response,
                 },
             );
         }

@@ -2,106 +2,106 @@
 
 use std::collections::BTreeMap;
 
-use super::postgres::{V, Wal};
+use super::postgres::{SimId, Wal};
 use crate::{Configuration, Millis, Term};
 
 /// A commit that was acknowledged to a client.
 #[derive(Clone, Debug)]
-pub struct Acknowledged {
+pub struct AcknowledgedCommit {
     pub index: usize,
-    pub chain: u64,
+    pub chain_hash: u64,
     pub term: Term,
 }
 
 #[derive(Default)]
 pub struct Oracle {
-    pub acknowledged: Vec<Acknowledged>,
+    pub acknowledged: Vec<AcknowledgedCommit>,
     /// For each term, the promoted instance and its WAL at the time.
-    pub promoted: BTreeMap<Term, (V, Wal)>,
-    pub configurations: BTreeMap<(Term, u64), Configuration<V>>,
+    pub promoted: BTreeMap<Term, (SimId, Wal)>,
+    pub configurations: BTreeMap<(Term, u64), Configuration<SimId>>,
     /// The latest configuration that is certain to have a majority, because a primary was promoted
     /// or served under it. The WAL of a voter with an older configuration is irrelevant: every
     /// election learns of this configuration and uses its members.
-    pub agreed: (Term, u64),
+    pub committed: (Term, u64),
     /// When the first commit of each term was acknowledged.
-    pub first: BTreeMap<Term, Millis>,
+    pub first_commit_at: BTreeMap<Term, Millis>,
     /// False after a fault that voids the timing guarantee of the lease (rule 6).
-    pub honest: bool,
+    pub timing_holds: bool,
     /// The term of a forced promotion. Commits of lower terms may be missing.
-    pub excused: Term,
+    pub data_loss_term: Term,
     pub failure: Option<String>,
 }
 
 impl Oracle {
-    pub fn fail(&mut self, why: String) {
+    pub fn fail(&mut self, reason: String) {
         if self.failure.is_none() {
-            self.failure = Some(why);
+            self.failure = Some(reason);
         }
     }
 
-    pub fn configuration(&mut self, c: &Configuration<V>) {
-        let known = self
+    pub fn check_configuration(&mut self, config: &Configuration<SimId>) {
+        let recorded = self
             .configurations
-            .entry(c.at())
-            .or_insert_with(|| c.clone());
-        if known != c {
-            let why = format!("two configurations at {:?}: {known:?} and {c:?}", c.at());
-            self.fail(why);
+            .entry(config.term_version())
+            .or_insert_with(|| config.clone());
+        if recorded != config {
+            let reason = format!("two configurations at {:?}: {recorded:?} and {config:?}", config.term_version());
+            self.fail(reason);
         }
         if let Some((_, other)) = self
             .configurations
-            .range((c.term, 0)..(c.term + 1, 0))
+            .range((config.term, 0)..(config.term + 1, 0))
             .next()
-            && other.primary != c.primary
+            && other.primary != config.primary
         {
-            let why = format!("two primaries in term {}", c.term);
-            self.fail(why);
+            let reason = format!("two primaries in term {}", config.term);
+            self.fail(reason);
         }
     }
 
-    pub fn promotion(&mut self, who: V, configuration: &Configuration<V>, wal: &Wal) {
+    pub fn check_promotion(&mut self, id: SimId, configuration: &Configuration<SimId>, wal: &Wal) {
         let term = configuration.term;
         if let Some((other, _)) = self.promoted.get(&term) {
-            let why = format!("term {term}: {other} and {who} promoted");
-            return self.fail(why);
+            let reason = format!("term {term}: {other} and {id} promoted");
+            return self.fail(reason);
         }
-        if !configuration.may_be_primary.contains(&who) || configuration.primary != who {
-            return self.fail(format!("{who} promoted outside of {configuration:?}"));
+        if !configuration.may_be_primary.contains(&id) || configuration.primary != id {
+            return self.fail(format!("{id} promoted outside of {configuration:?}"));
         }
-        for a in self.acknowledged.iter().filter(|a| a.term >= self.excused) {
-            if a.term < term && !wal.holds(a.index, a.chain) {
-                let why = format!(
-                    "lost: record {} acknowledged in term {} isn't on {who}, promoted in term {term}",
-                    a.index, a.term
+        for commit in self.acknowledged.iter().filter(|commit| commit.term >= self.data_loss_term) {
+            if commit.term < term && !wal.contains(commit.index, commit.chain_hash) {
+                let reason = format!(
+                    "lost: record {} acknowledged in term {} isn't on {id}, promoted in term {term}",
+                    commit.index, commit.term
                 );
-                return self.fail(why);
+                return self.fail(reason);
             }
         }
-        self.promoted.insert(term, (who, wal.clone()));
+        self.promoted.insert(term, (id, wal.clone()));
     }
 
     /// Checks and records a commit that the primary of `term` acknowledges to a client.
-    pub fn acknowledge(&mut self, now: Millis, who: V, term: Term, index: usize, chain: u64) {
-        for (later, (other, wal)) in self.promoted.range(term + 1..) {
-            if *later < self.excused || term < self.excused {
+    pub fn acknowledge(&mut self, now: Millis, id: SimId, term: Term, index: usize, chain_hash: u64) {
+        for (later_term, (other, wal)) in self.promoted.range(term + 1..) {
+            if *later_term < self.data_loss_term || term < self.data_loss_term {
                 continue;
             }
-            if !wal.holds(index, chain) {
-                let why = format!(
-                    "lost: record {index} acknowledged by {who} in term {term} isn't on {other}, promoted in term {later} before"
+            if !wal.contains(index, chain_hash) {
+                let reason = format!(
+                    "lost: record {index} acknowledged by {id} in term {term} isn't on {other}, promoted in term {later_term} before"
                 );
-                return self.fail(why);
+                return self.fail(reason);
             }
         }
-        if self.honest
-            && let Some((later, at)) = self.first.range(term + 1..).next()
+        if self.timing_holds
+            && let Some((later_term, first_commit_at)) = self.first_commit_at.range(term + 1..).next()
         {
-            let why = format!(
-                "late: {who} of term {term} acknowledges although term {later} did at {at}"
+            let reason = format!(
+                "late: {id} of term {term} acknowledges although term {later_term} did at {first_commit_at}"
             );
-            return self.fail(why);
+            return self.fail(reason);
         }
-        self.first.entry(term).or_insert(now);
-        self.acknowledged.push(Acknowledged { index, chain, term });
+        self.first_commit_at.entry(term).or_insert(now);
+        self.acknowledged.push(AcknowledgedCommit { index, chain_hash, term });
     }
 }

@@ -3,61 +3,61 @@
 
 use std::collections::BTreeMap;
 
-use crate::{Era, Lsn, Millis, Rule, Term};
+use crate::{Era, Lsn, Millis, SyncQuorum, Term};
 
 /// A simulated voter ID: slot + 100 × generation.
-pub type V = u32;
+pub type SimId = u32;
 
 /// The size of a WAL record, in bytes.
-pub const RECORD: u64 = 8;
+pub const RECORD_SIZE: u64 = 8;
 
 /// A WAL record. `chain_hash` identifies the WAL up to and including this record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rec {
-    pub chain: u64,
-    pub before: u64,
+pub struct WalRecord {
+    pub chain_hash: u64,
+    pub previous_hash: u64,
     pub term: Term,
     pub commit: bool,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct Wal {
-    pub recs: Vec<Rec>,
+    pub records: Vec<WalRecord>,
     /// The bytes received of an incomplete last record.
-    pub torn: u64,
+    pub partial_bytes: u64,
     /// PostgreSQL's own history: each timeline ID and the index of its first record.
-    pub lines: Vec<(u32, usize)>,
+    pub timelines: Vec<(u32, usize)>,
     /// The highest timeline for which a history file exists.
-    pub newest: u32,
+    pub max_timeline: u32,
 }
 
 impl Wal {
     pub fn end(&self) -> Lsn {
-        self.recs.len() as u64 * RECORD
+        self.records.len() as u64 * RECORD_SIZE
     }
 
-    pub fn received(&self) -> Lsn {
-        self.end() + self.torn
+    pub fn receive_lsn(&self) -> Lsn {
+        self.end() + self.partial_bytes
     }
 
-    pub fn chain(&self) -> u64 {
-        self.recs.last().map_or(0, |r| r.chain)
+    pub fn chain_hash(&self) -> u64 {
+        self.records.last().map_or(0, |r| r.chain_hash)
     }
 
-    pub fn holds(&self, index: usize, chain: u64) -> bool {
-        self.recs.get(index).is_some_and(|r| r.chain == chain)
+    pub fn contains(&self, index: usize, chain_hash: u64) -> bool {
+        self.records.get(index).is_some_and(|r| r.chain_hash == chain_hash)
     }
 
     pub fn append(&mut self, id: u64, term: Term, commit: bool) {
-        self.torn = 0;
-        let before = self.chain();
-        let chain = (before ^ id)
+        self.partial_bytes = 0;
+        let previous_hash = self.chain_hash();
+        let chain_hash = (previous_hash ^ id)
             .wrapping_mul(0x9E37_79B9_7F4A_7C15)
             .rotate_left(23)
             ^ id;
-        self.recs.push(Rec {
-            chain,
-            before,
+        self.records.push(WalRecord {
+            chain_hash,
+            previous_hash,
             term,
             commit,
         });
@@ -73,59 +73,59 @@ impl Wal {
 
     fn all_eras(&self) -> Vec<(Term, Lsn)> {
         let mut eras: Vec<(Term, Lsn)> = Vec::new();
-        for (i, r) in self.recs.iter().enumerate() {
+        for (i, r) in self.records.iter().enumerate() {
             if eras.last().is_none_or(|(term, _)| *term != r.term) {
-                eras.push((r.term, i as u64 * RECORD));
+                eras.push((r.term, i as u64 * RECORD_SIZE));
             }
         }
         eras
     }
 
     /// Returns whether every record links to its predecessor.
-    pub fn whole(&self) -> bool {
-        let mut before = 0;
-        self.recs.iter().all(|r| {
-            let fits = r.before == before;
-            before = r.chain;
-            fits
+    pub fn is_contiguous(&self) -> bool {
+        let mut previous_hash = 0;
+        self.records.iter().all(|r| {
+            let is_linked = r.previous_hash == previous_hash;
+            previous_hash = r.chain_hash;
+            is_linked
         })
     }
 
     /// Forks a new timeline, as PostgreSQL does on promotion.
     pub fn fork(&mut self, id: u64, term: Term) -> (u32, Lsn) {
         let start = self.end();
-        self.newest += 1;
-        self.lines.push((self.newest, self.recs.len()));
+        self.max_timeline += 1;
+        self.timelines.push((self.max_timeline, self.records.len()));
         self.append(id, term, false);
-        (self.newest, start)
+        (self.max_timeline, start)
     }
 
     /// Returns whether PostgreSQL would let a standby with this WAL stream from `upstream`.
     /// PostgreSQL compares only timeline IDs, so it can be wrong.
-    pub fn accepts(&self, other: &Self) -> bool {
-        let Some((line, _)) = self.lines.last() else {
+    pub fn can_stream_from(&self, upstream: &Self) -> bool {
+        let Some((timeline, _)) = self.timelines.last() else {
             return false;
         };
-        let Some(at) = other.lines.iter().position(|(l, _)| l == line) else {
+        let Some(index) = upstream.timelines.iter().position(|(l, _)| l == timeline) else {
             return false;
         };
-        match other.lines.get(at + 1) {
-            Some((_, switch)) => *switch >= self.recs.len(),
-            None => self.recs.len() <= other.recs.len(),
+        match upstream.timelines.get(index + 1) {
+            Some((_, switch)) => *switch >= self.records.len(),
+            None => self.records.len() <= upstream.records.len(),
         }
     }
 
     /// Appends streamed records and adopts the upstream's timeline history.
-    pub fn receive(&mut self, recs: &[Rec], torn: u64, lines: &[(u32, usize)], newest: u32) {
-        self.recs.extend_from_slice(recs);
-        self.torn = torn;
-        let len = self.recs.len();
-        self.lines = lines
+    pub fn receive(&mut self, records: &[WalRecord], partial_bytes: u64, timelines: &[(u32, usize)], max_timeline: u32) {
+        self.records.extend_from_slice(records);
+        self.partial_bytes = partial_bytes;
+        let len = self.records.len();
+        self.timelines = timelines
             .iter()
             .filter(|(_, start)| *start == 0 || *start < len)
             .copied()
             .collect();
-        self.newest = self.newest.max(newest);
+        self.max_timeline = self.max_timeline.max(max_timeline);
     }
 }
 
@@ -143,7 +143,7 @@ pub enum PostgresState {
 }
 
 #[derive(Clone, Debug)]
-pub struct Sender {
+pub struct WalSender {
     pub connection: u64,
     pub flushed: Lsn,
     pub since: Millis,
@@ -164,26 +164,26 @@ pub struct Postgres {
     pub state: PostgresState,
     pub wal: Wal,
     /// Whether a data directory exists.
-    pub copy: bool,
-    pub upstream: Option<V>,
-    pub follow: u64,
+    pub has_data: bool,
+    pub upstream: Option<SimId>,
+    pub follow_generation: u64,
     pub connection: Option<Connection>,
-    pub refused: Option<Millis>,
-    pub senders: BTreeMap<V, Sender>,
+    pub rejected_since: Option<Millis>,
+    pub senders: BTreeMap<SimId, WalSender>,
     /// The quorums that some backend may still use. The last is the one most recently requested.
-    pub rules: Vec<Rule<V>>,
+    pub quorums: Vec<SyncQuorum<SimId>>,
     pub enforced_at: Millis,
     pub term: Term,
     /// The time until which clients are admitted, or 0 without a lease.
-    pub until: Millis,
+    pub lease_expiry: Millis,
     /// All records before this index have been acknowledged.
     pub acknowledged: usize,
     /// False while the node has yet to receive the event that reports a crash.
-    pub reported: bool,
+    pub exit_reported: bool,
     pub slow: bool,
     /// How long the leftover processes of a dead postmaster keep serving and acknowledging after
     /// they are signaled to exit.
-    pub remains: Millis,
+    pub linger_time: Millis,
 }
 
 impl Postgres {
@@ -192,20 +192,20 @@ impl Postgres {
             run: 0,
             state: PostgresState::Down,
             wal: Wal::default(),
-            copy: false,
+            has_data: false,
             upstream: None,
-            follow: 0,
+            follow_generation: 0,
             connection: None,
-            refused: None,
+            rejected_since: None,
             senders: BTreeMap::new(),
-            rules: Vec::new(),
+            quorums: Vec::new(),
             enforced_at: 0,
             term: 0,
-            until: 0,
+            lease_expiry: 0,
             acknowledged: 0,
-            reported: true,
+            exit_reported: true,
             slow: false,
-            remains: 0,
+            linger_time: 0,
         }
     }
 
@@ -213,16 +213,16 @@ impl Postgres {
         self.run += 1;
         self.state = state;
         self.upstream = None;
-        self.follow += 1;
+        self.follow_generation += 1;
         self.connection = None;
         self.senders.clear();
-        self.rules.clear();
-        self.until = 0;
-        self.remains = 0;
-        self.wal.torn = 0;
+        self.quorums.clear();
+        self.lease_expiry = 0;
+        self.linger_time = 0;
+        self.wal.partial_bytes = 0;
     }
 
-    pub fn runs(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         matches!(
             self.state,
             PostgresState::Standby
@@ -232,26 +232,26 @@ impl Postgres {
         )
     }
 
-    pub fn leads(&self) -> bool {
+    pub fn is_primary(&self) -> bool {
         matches!(self.state, PostgresState::Primary | PostgresState::Stopping)
     }
 
     /// Returns the position up to which commits can be acknowledged under any quorum that a backend
     /// may still use.
-    pub fn released(&self) -> Lsn {
-        self.rules
+    pub fn confirmed_lsn(&self) -> Lsn {
+        self.quorums
             .iter()
-            .map(|rule| {
-                if rule.acks == 0 {
+            .map(|quorum| {
+                if quorum.acks == 0 {
                     return self.wal.end();
                 }
-                let mut flushed: Vec<Lsn> = rule
+                let mut flushed: Vec<Lsn> = quorum
                     .members
                     .iter()
                     .filter_map(|m| self.senders.get(m).map(|s| s.flushed))
                     .collect();
                 flushed.sort_unstable_by(|a, b| b.cmp(a));
-                flushed.get(rule.acks - 1).copied().unwrap_or(0)
+                flushed.get(quorum.acks - 1).copied().unwrap_or(0)
             })
             .max()
             .unwrap_or(0)

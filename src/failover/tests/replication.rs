@@ -1,75 +1,75 @@
 //! Simulated streaming replication, promotion and commit acknowledgment.
 
-use super::events::WorldEvent;
-use super::postgres::{Connection, PostgresState, RECORD, Sender, V, Wal};
+use super::events::SimEvent;
+use super::postgres::{Connection, PostgresState, RECORD_SIZE, WalSender, SimId, Wal};
 use super::world::World;
-use crate::{Configuration, Event, History, Millis, Streaming, Term};
+use crate::{Configuration, Event, EraHistory, Millis, StandbyProgress, Term};
 
 impl World {
-    pub fn connect(&mut self, i: usize, follow: u64) {
+    pub fn connect(&mut self, i: usize, follow_generation: u64) {
         let pg = &self.slots[i].pg;
         let Some(upstream) = pg.upstream else { return };
-        if pg.follow != follow || pg.state != PostgresState::Standby || pg.connection.is_some() {
+        if pg.follow_generation != follow_generation || pg.state != PostgresState::Standby || pg.connection.is_some() {
             return;
         }
-        let again = self.rng.range(20, 150);
-        let Some(j) = self.by_id(upstream) else {
-            return self.at(again, WorldEvent::Connect { slot: i, follow });
+        let retry_delay = self.rng.range(20, 150);
+        let Some(j) = self.slot_of(upstream) else {
+            return self.schedule(retry_delay, SimEvent::Connect { slot: i, follow_generation });
         };
         let reachable = self.slots[j].up
             && !self.slots[j].frozen
-            && self.slots[j].pg.runs()
-            && self.connected(i, j);
+            && self.slots[j].pg.is_running()
+            && self.is_connected(i, j);
         if !reachable {
-            self.slots[i].pg.refused = None;
-            return self.at(again, WorldEvent::Connect { slot: i, follow });
+            self.slots[i].pg.rejected_since = None;
+            return self.schedule(retry_delay, SimEvent::Connect { slot: i, follow_generation });
         }
-        if !self.slots[i].pg.wal.accepts(&self.slots[j].pg.wal) {
+        if !self.slots[i].pg.wal.can_stream_from(&self.slots[j].pg.wal) {
             let (now, boot, run) = (self.now, self.slots[i].boot, self.slots[i].pg.run);
-            let since = *self.slots[i].pg.refused.get_or_insert(now);
+            let since = *self.slots[i].pg.rejected_since.get_or_insert(now);
             if now >= since + 1_000 {
-                self.slots[i].pg.refused = None;
-                self.tell(i, boot, Some(run), Event::Stranded);
+                self.slots[i].pg.rejected_since = None;
+                self.deliver_event(i, boot, Some(run), Event::StreamingRejected);
             }
-            return self.at(again, WorldEvent::Connect { slot: i, follow });
+            return self.schedule(retry_delay, SimEvent::Connect { slot: i, follow_generation });
         }
-        self.ids += 1;
-        let (id, run, now) = (self.ids, self.slots[j].pg.run, self.now);
+        self.last_id += 1;
+        let (id, run, now) = (self.last_id, self.slots[j].pg.run, self.now);
         let me = self.slots[i].id;
         self.slots[i].pg.connection = Some(Connection { id, slot: j, run });
-        self.slots[i].pg.refused = None;
+        self.slots[i].pg.rejected_since = None;
         self.slots[j].pg.senders.insert(
             me,
-            Sender {
+            WalSender {
                 connection: id,
                 flushed: 0,
                 since: now,
                 open: true,
             },
         );
-        self.report(i, id);
-        self.at(
+        self.report_progress(i, id);
+        self.schedule(
             1,
-            WorldEvent::Pull {
+            SimEvent::PullWal {
                 slot: i,
                 connection: id,
             },
         );
     }
 
-    pub fn pull(&mut self, i: usize, connection: u64) {
-        let Some(c) = self.slots[i]
+    pub fn pull_wal(&mut self, i: usize, connection: u64) {
+        let Some(link) = self.slots[i]
             .pg
             .connection
             .clone()
-            .filter(|c| c.id == connection)
+            .filter(|link| link.id == connection)
         else {
             return;
         };
-        let j = c.slot;
-        let alive = self.slots[j].pg.run == c.run
-            && self.slots[j].pg.runs()
-            && self.connected(i, j)
+        let j = link.slot;
+        let alive = self.slots[j].pg.run == link.run
+            && self.slots[j].pg.is_running()
+            && self.is_connected(i, j)
             && self.slots[j]
                 .pg
                 .senders
@@ -78,71 +78,71 @@ impl World {
         if !alive {
             let pg = &mut self.slots[i].pg;
             pg.connection = None;
-            let follow = pg.follow;
+            let follow_generation = pg.follow_generation;
             let me = self.slots[i].id;
             // The upstream notices the disconnect later, or never.
-            self.hang_up(i, me, &c);
+            self.close_connection(i, me, &link);
             let delay = self.rng.range(20, 150);
-            return self.at(delay, WorldEvent::Connect { slot: i, follow });
+            return self.schedule(delay, SimEvent::Connect { slot: i, follow_generation });
         }
-        let len = self.slots[i].pg.wal.recs.len();
-        let up = &self.slots[j].pg.wal;
-        if self.slots[j].frozen || up.recs.len() <= len {
+        let len = self.slots[i].pg.wal.records.len();
+        let upstream_wal = &self.slots[j].pg.wal;
+        if self.slots[j].frozen || upstream_wal.records.len() <= len {
             if self.rng.one_in(8) {
-                self.report(i, connection);
+                self.report_progress(i, connection);
             }
             let delay = self.rng.range(8, 20);
-            return self.at(
+            return self.schedule(
                 delay,
-                WorldEvent::Pull {
+                SimEvent::PullWal {
                     slot: i,
                     connection,
                 },
             );
         }
-        let most = self.rng.range(1, 9) as usize;
-        let upto = (len + most).min(up.recs.len());
-        let recs = up.recs[len..upto].to_vec();
-        let torn = if upto < up.recs.len() {
+        let batch_size = self.rng.range(1, 9) as usize;
+        let batch_end = (len + batch_size).min(upstream_wal.records.len());
+        let records = upstream_wal.records[len..batch_end].to_vec();
+        let partial_bytes = if batch_end < upstream_wal.records.len() {
             self.rng.range(0, 8)
         } else {
             0
         };
-        let (lines, newest) = (up.lines.clone(), up.lines.last().map_or(0, |(l, _)| *l));
-        let delay = self.wire();
-        self.at(
+        let (timelines, max_timeline) = (upstream_wal.timelines.clone(), upstream_wal.timelines.last().map_or(0, |(l, _)| *l));
+        let delay = self.network_delay();
+        self.schedule(
             delay,
-            WorldEvent::Arrive {
+            SimEvent::WalArrived {
                 slot: i,
                 connection,
-                recs,
-                torn,
-                lines,
-                newest,
+                records,
+                partial_bytes,
+                timelines,
+                max_timeline,
             },
         );
     }
 
     /// Reports the flush position to the upstream, and the receive position to the local node.
-    pub fn report(&mut self, i: usize, connection: u64) {
+    pub fn report_progress(&mut self, i: usize, connection: u64) {
         let slot = &self.slots[i];
-        let Some(c) = slot.pg.connection.clone().filter(|c| c.id == connection) else {
+        let Some(link) = slot.pg.connection.clone().filter(|link| link.id == connection) else {
             return;
         };
         let (from, boot, run, flushed, upstream) = (
             slot.id,
             slot.boot,
             slot.pg.run,
-            slot.pg.wal.received(),
+            slot.pg.wal.receive_lsn(),
             slot.pg.upstream,
         );
-        if self.reaches(i, c.slot) {
-            let delay = self.wire();
-            self.at(
+        if self.can_reach(i, link.slot) {
+            let delay = self.network_delay();
+            self.schedule(
                 delay,
-                WorldEvent::Ack {
-                    slot: c.slot,
-                    run: c.run,
+                SimEvent::Ack {
+                    slot: link.slot,
+                    run: link.run,
                     from,
                     connection,
                     flushed,
@@ -152,12 +152,12 @@ impl World {
         if let Some(upstream) = upstream {
             // The instance manager queries the current run of PostgreSQL, so it never sees an
             // earlier connection.
-            let event = Event::Received {
+            let event = Event::WalReceived {
                 from: upstream,
                 end: flushed,
             };
             if self.slots[i].up {
-                self.tell(i, boot, Some(run), event);
+                self.deliver_event(i, boot, Some(run), event);
             }
         }
     }
@@ -179,9 +179,9 @@ impl World {
             0
         };
         let delay = self.rng.range(10, 120) + slow;
-        self.at(
+        self.schedule(
             delay,
-            WorldEvent::Promoted {
+            SimEvent::Promoted {
                 slot: i,
                 boot,
                 run,
@@ -190,80 +190,80 @@ impl World {
         );
     }
 
-    pub fn promoted(&mut self, i: usize, boot: u64, run: u64, configuration: &Configuration<V>) {
+    pub fn finish_promotion(&mut self, i: usize, boot: u64, run: u64, configuration: &Configuration<SimId>) {
         if self.slots[i].pg.run != run || self.slots[i].pg.state != PostgresState::Promoting {
             return;
         }
-        self.ids += 1;
-        let id = self.ids;
+        self.last_id += 1;
+        let id = self.last_id;
         let slot = &mut self.slots[i];
         let (me, term) = (slot.id, configuration.term);
         let wal = slot.pg.wal.clone();
         let (timeline, start) = slot.pg.wal.fork(id, term);
         slot.pg.state = PostgresState::Primary;
         slot.pg.term = term;
-        slot.pg.until = 0;
-        slot.pg.acknowledged = slot.pg.wal.recs.len();
-        if slot.pg.rules.last() != Some(&configuration.sync) || slot.pg.rules.len() != 1 {
-            let why = format!("{me} promoted before its quorum was enforced");
-            self.oracle.fail(why);
+        slot.pg.lease_expiry = 0;
+        slot.pg.acknowledged = slot.pg.wal.records.len();
+        if slot.pg.quorums.last() != Some(&configuration.sync) || slot.pg.quorums.len() != 1 {
+            let reason = format!("{me} promoted before its quorum was enforced");
+            self.oracle.fail(reason);
         }
-        self.oracle.promotion(me, configuration, &wal);
+        self.oracle.check_promotion(me, configuration, &wal);
         // The configuration is committed even if the primary stops before its first heartbeat.
-        self.oracle.agreed = self.oracle.agreed.max(configuration.at());
+        self.oracle.committed = self.oracle.committed.max(configuration.term_version());
         self.check_promotion(i, configuration, &wal);
         self.log(|| format!("{i} is primary of term {term} from {start}"));
         let delay = self.rng.range(1, 20);
-        self.at(
+        self.schedule(
             delay,
-            WorldEvent::Tell {
+            SimEvent::NodeEvent {
                 slot: i,
                 boot,
                 run: Some(run),
                 event: Event::Promoted { timeline, start },
             },
         );
-        self.at(1, WorldEvent::Write { slot: i, run });
-        self.at(5, WorldEvent::Poll { slot: i, boot, run });
+        self.schedule(1, SimEvent::Write { slot: i, run });
+        self.schedule(5, SimEvent::Poll { slot: i, boot, run });
     }
 
     /// Checks that every read quorum of the new members includes one with all of the new primary's
     /// WAL, that no member has diverged, and that the primary's history matches its WAL.
-    pub fn check_promotion(&mut self, i: usize, configuration: &Configuration<V>, wal: &Wal) {
-        let (chain, rule) = (wal.chain(), &configuration.sync);
+    pub fn check_promotion(&mut self, i: usize, configuration: &Configuration<SimId>, wal: &Wal) {
+        let (chain_hash, quorum) = (wal.chain_hash(), &configuration.sync);
         let mut lagging = 0;
-        for member in &rule.members {
-            let Some(j) = self.by_id(*member) else {
+        for member in &quorum.members {
+            let Some(j) = self.slot_of(*member) else {
                 continue;
             };
-            let (slot, theirs) = (&self.slots[j], &self.slots[j].pg.wal);
-            if wal.recs.is_empty() || theirs.holds(wal.recs.len() - 1, chain) {
+            let (slot, member_wal) = (&self.slots[j], &self.slots[j].pg.wal);
+            if wal.records.is_empty() || member_wal.contains(wal.records.len() - 1, chain_hash) {
                 continue;
             }
             lagging += 1;
-            let counts = slot.pg.copy && !slot.disk.rebuilding && !theirs.recs.is_empty();
-            let differs = counts && !wal.holds(theirs.recs.len() - 1, theirs.chain());
-            if differs || lagging > rule.members.len().saturating_sub(rule.acks) {
-                let why = format!(
+            let has_usable_wal = slot.pg.has_data && !slot.disk.rebuilding && !member_wal.records.is_empty();
+            let diverged = has_usable_wal && !wal.contains(member_wal.records.len() - 1, member_wal.chain_hash());
+            if diverged || lagging > quorum.members.len().saturating_sub(quorum.acks) {
+                let reason = format!(
                     "{i} is promoted in term {} with member {j}, which lacks WAL{}",
                     configuration.term,
-                    if differs {
+                    if diverged {
                         ", and has diverged"
                     } else {
                         ""
                     }
                 );
-                self.oracle.fail(why);
+                self.oracle.fail(reason);
             }
         }
-        let known = &self.slots[i].disk.history;
-        let history = self.begun(known);
-        let mut eras = wal.eras(known.first());
+        let recorded = &self.slots[i].disk.history;
+        let history = self.begun_eras(recorded);
+        let mut eras = wal.eras(recorded.first());
         // The era that is about to begin.
         eras.push((configuration.term, wal.end()));
-        if !self.named(&history, &eras) || history.len() < 2 {
-            let why = format!("{i} is promoted with eras {history:?}, but holds {eras:?}");
-            self.oracle.fail(why);
+        if !self.history_matches(&history, &eras) || history.len() < 2 {
+            let reason = format!("{i} is promoted with eras {history:?}, but holds {eras:?}");
+            self.oracle.fail(reason);
         }
     }
 
@@ -273,41 +273,41 @@ impl World {
         if pg.run != run || pg.state != PostgresState::Primary {
             return;
         }
-        let open = now < pg.until;
-        let commit = open && !self.rng.one_in(5);
+        let has_lease = now < pg.lease_expiry;
+        let commit = has_lease && !self.rng.one_in(5);
         if commit || self.rng.one_in(4) {
-            self.ids += 1;
-            let id = self.ids;
+            self.last_id += 1;
+            let id = self.last_id;
             let pg = &mut self.slots[i].pg;
             let term = pg.term;
             pg.wal.append(id, term, commit);
-            self.release(i);
+            self.acknowledge_commits(i);
         }
         let delay = self.rng.range(4, 60);
-        self.at(delay, WorldEvent::Write { slot: i, run });
+        self.schedule(delay, SimEvent::Write { slot: i, run });
     }
 
     /// Acknowledges the commits that the synchronous quorum has confirmed.
-    pub fn release(&mut self, i: usize) {
+    pub fn acknowledge_commits(&mut self, i: usize) {
         let pg = &mut self.slots[i].pg;
-        if !pg.leads() {
+        if !pg.is_primary() {
             return;
         }
-        let upto = ((pg.released() / RECORD) as usize).min(pg.wal.recs.len());
+        let confirmed = ((pg.confirmed_lsn() / RECORD_SIZE) as usize).min(pg.wal.records.len());
         let from = pg.acknowledged;
-        if upto <= from {
+        if confirmed <= from {
             return;
         }
-        pg.acknowledged = upto;
+        pg.acknowledged = confirmed;
         let (term, id) = (pg.term, self.slots[i].id);
         let now = self.now;
-        for index in from..upto {
-            let rec = self.slots[i].pg.wal.recs[index];
-            if rec.commit {
-                let first = !self.oracle.first.contains_key(&term);
-                self.oracle.acknowledge(now, id, term, index, rec.chain);
-                if first {
-                    self.check_readers(i, term);
+        for index in from..confirmed {
+            let record = self.slots[i].pg.wal.records[index];
+            if record.commit {
+                let is_first_commit = !self.oracle.first_commit_at.contains_key(&term);
+                self.oracle.acknowledge(now, id, term, index, record.chain_hash);
+                if is_first_commit {
+                    self.check_no_stale_primary(i, term);
                 }
             }
         }
@@ -315,28 +315,28 @@ impl World {
 
     /// Checks that no earlier primary still serves reads when the first commit of `term` is
     /// acknowledged.
-    pub fn check_readers(&mut self, i: usize, term: Term) {
-        if !self.oracle.honest {
+    pub fn check_no_stale_primary(&mut self, i: usize, term: Term) {
+        if !self.oracle.timing_holds {
             return;
         }
         for (j, slot) in self.slots.iter().enumerate() {
             if j != i
-                && slot.pg.leads()
+                && slot.pg.is_primary()
                 && slot.pg.term < term
-                && self.now < slot.pg.until
+                && self.now < slot.pg.lease_expiry
                 && slot.up
             {
-                let why = format!(
+                let reason = format!(
                     "reads: {j} of term {} still serves when {i} acknowledges in term {term}",
                     slot.pg.term
                 );
-                return self.oracle.fail(why);
+                return self.oracle.fail(reason);
             }
         }
     }
 
-    pub fn poll(&mut self, i: usize, boot: u64, run: u64) {
-        if self.slots[i].pg.run != run || !self.slots[i].pg.leads() || self.slots[i].boot != boot {
+    pub fn poll_standbys(&mut self, i: usize, boot: u64, run: u64) {
+        if self.slots[i].pg.run != run || !self.slots[i].pg.is_primary() || self.slots[i].boot != boot {
             return;
         }
         let now = self.now;
@@ -348,43 +348,43 @@ impl World {
             .map(|(id, s)| {
                 (
                     *id,
-                    Streaming {
-                        flushed: s.flushed,
-                        since: now - s.since,
+                    StandbyProgress {
+                        flush_lsn: s.flushed,
+                        streaming_for: now - s.since,
                     },
                 )
             })
             .collect();
         let position = pg.wal.end();
-        self.tell(
+        self.deliver_event(
             i,
             boot,
             Some(run),
-            Event::Standbys {
+            Event::ReplicationStatus {
                 position,
                 streaming,
             },
         );
         let delay = self.rng.range(20, 60);
-        self.at(delay, WorldEvent::Poll { slot: i, boot, run });
+        self.schedule(delay, SimEvent::Poll { slot: i, boot, run });
     }
 
-    pub fn closing(&mut self, i: usize, boot: u64, run: u64, since: Millis) {
+    pub fn continue_shutdown(&mut self, i: usize, boot: u64, run: u64, since: Millis) {
         let pg = &self.slots[i].pg;
         if pg.run != run || pg.state != PostgresState::Stopping {
             return;
         }
         let end = pg.wal.end();
         let node = self.slots[i].node.as_ref();
-        let heir = node.and_then(|n| pg.senders.get(n.heir()?));
-        let enough = heir.map_or_else(
+        let target = node.and_then(|n| pg.senders.get(n.switchover_target()?));
+        let all_flushed = target.map_or_else(
             || pg.senders.values().all(|s| s.flushed >= end),
-            |heir| heir.flushed >= end,
+            |target| target.flushed >= end,
         );
-        if !enough && self.now < since + 4_000 {
-            return self.at(
+        if !all_flushed && self.now < since + 4_000 {
+            return self.schedule(
                 20,
-                WorldEvent::Closing {
+                SimEvent::ShutdownProgress {
                     slot: i,
                     boot,
                     run,
@@ -393,32 +393,32 @@ impl World {
             );
         }
         self.stop_postgres(i, PostgresState::Stopped);
-        self.step_if(i, boot, Event::Stopped { end: Some(end) });
+        self.deliver_if_same_boot(i, boot, Event::StoppedCleanly { end: Some(end) });
     }
 
-    pub fn copied(&mut self, i: usize, boot: u64, run: u64, from: V, history: History) {
+    pub fn finish_rebuild(&mut self, i: usize, boot: u64, run: u64, from: SimId, history: EraHistory) {
         if self.slots[i].boot != boot || !self.slots[i].up || self.slots[i].pg.run != run {
             return;
         }
-        let source = self.by_id(from).filter(|j| {
+        let source = self.slot_of(from).filter(|j| {
             self.slots[*j].up
                 && !self.slots[*j].frozen
-                && self.slots[*j].pg.runs()
-                && self.connected(i, *j)
+                && self.slots[*j].pg.is_running()
+                && self.is_connected(i, *j)
         });
         let event = match source {
             Some(j) => {
                 let wal = self.slots[j].pg.wal.clone();
                 let slot = &mut self.slots[i];
                 slot.pg.wal = wal;
-                slot.pg.wal.torn = 0;
-                slot.pg.copy = true;
+                slot.pg.wal.partial_bytes = 0;
+                slot.pg.has_data = true;
                 Event::Rebuilt { history }
             }
-            None => Event::Lost {
-                wiped: !self.slots[i].pg.copy,
+            None => Event::PostgresLost {
+                wiped: !self.slots[i].pg.has_data,
             },
         };
-        self.step_if(i, boot, event);
+        self.deliver_if_same_boot(i, boot, event);
     }
 }

@@ -4,43 +4,43 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use super::events::WorldEvent;
-use super::plan::Plan;
-use super::postgres::V;
+use super::events::SimEvent;
+use super::plan::FaultPlan;
+use super::postgres::SimId;
 use super::rng::Rng;
 use super::world::World;
-use crate::planted::Mistake;
-use crate::{Durability, Timing, WantedConfiguration};
+use crate::planted::Mutation;
+use crate::{Durability, Timing, DesiredConfiguration};
 
 /// The virtual time, in milliseconds, within which the store must be healthy after the repair.
-const REPAIR: u64 = 40_000;
+const RECOVERY_TIMEOUT: u64 = 40_000;
 
 #[derive(Debug)]
-struct Report {
+struct ScheduleReport {
     failure: Option<String>,
     steps: u64,
     terms: usize,
     commits: usize,
-    repair: u64,
+    recovery_time: u64,
     trace: Vec<String>,
 }
 
-fn run(seed: u64, trace: bool, mistake: Option<Mistake>) -> Report {
-    run_at(seed, trace, mistake, 0)
+fn run_schedule(seed: u64, trace: bool, mutation: Option<Mutation>) -> ScheduleReport {
+    run_schedule_with_latency(seed, trace, mutation, 0)
 }
 
 /// Like [`run_schedule`], but adds `extra_latency` milliseconds to every message. With extra
 /// latency, the default detection timeout is used, because shorter timeouts are meant for nearby
 /// regions.
-fn run_at(seed: u64, trace: bool, mistake: Option<Mistake>, far: u64) -> Report {
+fn run_schedule_with_latency(seed: u64, trace: bool, mutation: Option<Mutation>, extra_latency: u64) -> ScheduleReport {
     let mut rng = Rng::new(seed ^ 0xABCD);
     let (instances, witness) = rng
         .pick(&[(3, false), (3, false), (2, true), (5, false), (4, true)])
         .unwrap_or((3, false));
     let detection = rng.pick(&[600, 1_000, 3_000]).unwrap_or(1_000);
-    let detection = if far > 0 { 3_000 } else { detection };
+    let detection = if extra_latency > 0 { 3_000 } else { detection };
     let timing = Timing {
-        steady: 1_000,
+        min_streaming_time: 1_000,
         ..Timing::new(detection)
     };
     let durability = if rng.one_in(3) {
@@ -48,21 +48,21 @@ fn run_at(seed: u64, trace: bool, mistake: Option<Mistake>, far: u64) -> Report 
     } else {
         Durability::Required
     };
-    let wish = wish_for(instances, witness, durability);
-    let witness = wish.witness;
-    let mut plan = Plan::random(&mut rng);
-    if let Some(mistake) = mistake {
-        plan.provoking(mistake);
+    let desired = desired_configuration(instances, witness, durability);
+    let witness = desired.witness;
+    let mut plan = FaultPlan::random(&mut rng);
+    if let Some(mutation) = mutation {
+        plan.tune_for(mutation);
     }
-    let mut world = World::new(seed, instances, timing, plan.clone(), wish, mistake);
-    world.far = far;
+    let mut world = World::new(seed, instances, timing, plan.clone(), desired, mutation);
+    world.extra_latency = extra_latency;
     if trace {
         world.trace = Some(vec![format!(
             "seed {seed}: {instances} instances, {witness:?}, {durability:?}, {detection} ms, {plan:?}"
         )]);
     }
-    let (failure, repair) = live_through(&mut world, rng.range(2_000, 20_000));
-    Report {
+    let (failure, recovery_time) = run_faults_and_recover(&mut world, rng.range(2_000, 20_000));
+    ScheduleReport {
         failure: failure.map(|f| {
             format!(
                 "{f}; {instances} instances, witness {witness:?}, {durability:?}, {:?}",
@@ -72,19 +72,19 @@ fn run_at(seed: u64, trace: bool, mistake: Option<Mistake>, far: u64) -> Report 
         steps: world.steps,
         terms: world.oracle.promoted.len(),
         commits: world.oracle.acknowledged.len(),
-        repair,
+        recovery_time,
         trace: world.trace.take().unwrap_or_default(),
     }
 }
 
 /// Returns a desired configuration in which all `instances` may be primary.
-pub fn wish_for(instances: usize, witness: bool, durability: Durability) -> WantedConfiguration<V> {
-    let copies: BTreeSet<V> = (0..instances as V).collect();
+pub fn desired_configuration(instances: usize, witness: bool, durability: Durability) -> DesiredConfiguration<SimId> {
+    let instance_ids: BTreeSet<SimId> = (0..instances as SimId).collect();
     let witness = witness.then_some(99);
-    WantedConfiguration {
-        voters: copies.iter().copied().chain(witness).collect(),
+    DesiredConfiguration {
+        voters: instance_ids.iter().copied().chain(witness).collect(),
         witness,
-        may_be_primary: copies,
+        may_be_primary: instance_ids,
         barred: BTreeSet::new(),
         durability,
     }
@@ -92,41 +92,41 @@ pub fn wish_for(instances: usize, witness: bool, durability: Durability) -> Want
 
 /// Bootstraps the store, injects faults for `fault_duration` milliseconds, and repairs them.
 /// Returns the failure, if any, and the recovery time.
-pub fn live_through(world: &mut World, chaos: u64) -> (Option<String>, u64) {
-    let mut failure = settle(world, "bootstrap");
+pub fn run_faults_and_recover(world: &mut World, fault_duration: u64) -> (Option<String>, u64) {
+    let mut failure = run_until_healthy(world, "bootstrap");
     if failure.is_none() {
-        world.keep_disks();
-        world.quiet = false;
-        world.at(1, WorldEvent::Chaos);
-        let end = world.now + chaos;
-        while world.next(end) {}
+        world.snapshot_disks();
+        world.faults_disabled = false;
+        world.schedule(1, SimEvent::InjectFault);
+        let end = world.now + fault_duration;
+        while world.run_next_event(end) {}
         failure = world.oracle.failure.clone();
     }
     if failure.is_some() {
         return (failure, 0);
     }
     world.repair();
-    let since = world.now;
-    (settle(world, "repair"), world.now - since)
+    let repaired_at = world.now;
+    (run_until_healthy(world, "repair"), world.now - repaired_at)
 }
 
 /// Runs until the store is healthy and has acknowledged a new commit. Returns the failure, if any.
-pub fn settle(world: &mut World, what: &str) -> Option<String> {
-    let (begin, commits) = (world.now, world.oracle.acknowledged.len());
-    let mut short = None;
-    let limit = if world.far > 0 { 4 * REPAIR } else { REPAIR };
-    while world.now < begin + limit {
+pub fn run_until_healthy(world: &mut World, phase: &str) -> Option<String> {
+    let (started_at, commits) = (world.now, world.oracle.acknowledged.len());
+    let mut unhealthy_reason = None;
+    let limit = if world.extra_latency > 0 { 4 * RECOVERY_TIMEOUT } else { RECOVERY_TIMEOUT };
+    while world.now < started_at + limit {
         let until = world.now + 100;
-        while world.next(until) {}
+        while world.run_next_event(until) {}
         if world.oracle.failure.is_some() {
             return world.oracle.failure.clone();
         }
-        short = world.short_of();
-        if short.is_none() && world.oracle.acknowledged.len() > commits {
+        unhealthy_reason = world.unhealthy_reason();
+        if unhealthy_reason.is_none() && world.oracle.acknowledged.len() > commits {
             return None;
         }
     }
-    if world.down_by_right() {
+    if world.is_outage_expected() {
         return None;
     }
     for i in 0..world.slots.len() {
@@ -137,7 +137,7 @@ pub fn settle(world: &mut World, what: &str) -> Option<String> {
             slot.id,
             slot.up,
             pg.state,
-            pg.copy,
+            pg.has_data,
             pg.wal.end(),
             pg.upstream,
             pg.connection,
@@ -146,10 +146,10 @@ pub fn settle(world: &mut World, what: &str) -> Option<String> {
         );
         world.log(|| line);
     }
-    Some(format!("{what}: not healthy after {REPAIR} ms: {short:?}"))
+    Some(format!("{phase}: not healthy after {RECOVERY_TIMEOUT} ms: {unhealthy_reason:?}"))
 }
 
-pub fn number(name: &str) -> Option<u64> {
+pub fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
@@ -157,9 +157,9 @@ pub fn number(name: &str) -> Option<u64> {
 /// schedules, starting at the seed `DOMICILE_FROM`. By default, schedules run until the time budget
 /// is spent.
 #[test]
-fn schedules() {
-    if let Some(seed) = number("DOMICILE_SEED") {
-        let report = run(seed, true, None);
+fn random_schedules_preserve_invariants() {
+    if let Some(seed) = env_number("DOMICILE_SEED") {
+        let report = run_schedule(seed, true, None);
         for line in &report.trace {
             println!("{line}");
         }
@@ -174,29 +174,29 @@ fn schedules() {
         );
         return;
     }
-    let from = number("DOMICILE_FROM").unwrap_or(0);
-    let count = number("DOMICILE_SCHEDULES");
-    let budget = Duration::from_secs(number("DOMICILE_SECONDS").unwrap_or(60));
-    let begin = Instant::now();
-    let next = std::sync::atomic::AtomicU64::new(from);
+    let from = env_number("DOMICILE_FROM").unwrap_or(0);
+    let count = env_number("DOMICILE_SCHEDULES");
+    let budget = Duration::from_secs(env_number("DOMICILE_SECONDS").unwrap_or(60));
+    let started_at = Instant::now();
+    let next_seed = std::sync::atomic::AtomicU64::new(from);
     let totals = std::sync::Mutex::new((0u64, 0u64, 0usize, 0usize, 0u64, Vec::new(), 0u64));
     std::thread::scope(|scope| {
-        for _ in 0..number("DOMICILE_THREADS").unwrap_or(2) {
+        for _ in 0..env_number("DOMICILE_THREADS").unwrap_or(2) {
             scope.spawn(|| {
                 loop {
-                    let seed = next.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-                    let over = count.map_or(begin.elapsed() > budget, |c| seed >= from + c);
-                    if over || totals.lock().unwrap().5.len() > 20 {
+                    let seed = next_seed.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+                    let finished = count.map_or(started_at.elapsed() > budget, |c| seed >= from + c);
+                    if finished || totals.lock().unwrap().5.len() > 20 {
                         return;
                     }
-                    let report = run(seed, false, None);
+                    let report = run_schedule(seed, false, None);
                     let mut t = totals.lock().unwrap();
                     t.0 += 1;
                     t.1 += report.steps;
                     t.2 += report.terms;
                     t.3 += report.commits;
-                    if report.repair < REPAIR {
-                        t.4 = t.4.max(report.repair);
+                    if report.recovery_time < RECOVERY_TIMEOUT {
+                        t.4 = t.4.max(report.recovery_time);
                     } else if report.failure.is_none() {
                         t.6 += 1;
                     }
@@ -217,7 +217,7 @@ fn schedules() {
         t.3,
         t.4,
         t.6,
-        begin.elapsed().as_secs_f64(),
+        started_at.elapsed().as_secs_f64(),
         t.5
     );
     assert!(t.5.is_empty(), "replay with DOMICILE_SEED={}", t.5[0]);
@@ -225,18 +225,18 @@ fn schedules() {
 
 /// Regions are 40 to 80 ms apart, and a detach spans several retry intervals.
 #[test]
-fn far_regions_settle() {
-    let most = number("DOMICILE_FAR").unwrap_or(100);
-    let failed: Vec<(u64, String)> = (0..most)
-        .filter_map(|seed| Some((seed, run_at(seed, false, None, 40 + seed % 41).failure?)))
+fn recovers_with_distant_regions() {
+    let seed_count = env_number("DOMICILE_FAR").unwrap_or(100);
+    let failed: Vec<(u64, String)> = (0..seed_count)
+        .filter_map(|seed| Some((seed, run_schedule_with_latency(seed, false, None, 40 + seed % 41).failure?)))
         .collect();
     assert!(failed.is_empty(), "{failed:#?}");
 }
 
 #[test]
-fn a_store_that_never_settles_is_noticed() {
-    let mistake = Some(Mistake::MissedElectionIsIgnored);
-    let failure = (0..200).find_map(|seed| Some((seed, run(seed, false, mistake).failure?)));
+fn detects_store_that_never_recovers() {
+    let mutation = Some(Mutation::MissedElectionIsIgnored);
+    let failure = (0..200).find_map(|seed| Some((seed, run_schedule(seed, false, mutation).failure?)));
     println!("{failure:?}");
     assert!(failure.is_some_and(|(_, f)| f.starts_with("repair: not healthy")));
 }
@@ -246,11 +246,11 @@ fn a_store_that_never_settles_is_noticed() {
 /// seed below 80,000 exposes `EveryPromiseIsRenewal`, because standbys follow a candidate only
 /// after its promotion.
 #[test]
-fn planted_mistakes_are_noticed() {
-    use Mistake::*;
+fn simulation_detects_mutations() {
+    use Mutation::*;
     // Each mutation has a seed that is known to expose it. If a protocol change invalidates that
     // seed, the search restarts from 0.
-    let all = [
+    let mutations = [
         (RebuildingIsData, 1),
         (LaggardsAreMembers, 3),
         (ResumedTerm, 0),
@@ -272,33 +272,33 @@ fn planted_mistakes_are_noticed() {
         (WitnessNotWatched, 259),
         (IdentityKept, 1975),
     ];
-    let most = number("DOMICILE_PLANTED").unwrap_or(8_000);
+    let seed_count = env_number("DOMICILE_PLANTED").unwrap_or(8_000);
     let mut missed = Vec::new();
-    let only = std::env::var("DOMICILE_MISTAKE").ok();
-    for (mistake, last) in all {
-        if only
+    let filter = std::env::var("DOMICILE_MISTAKE").ok();
+    for (mutation, known_seed) in mutations {
+        if filter
             .as_ref()
-            .is_some_and(|o| !o.contains(&format!("{mistake:?}")))
+            .is_some_and(|o| !o.contains(&format!("{mutation:?}")))
         {
             continue;
         }
-        let begin = Instant::now();
-        let found = std::iter::once(last).chain(0..most).find_map(|seed| {
-            let failure = run(seed, false, Some(mistake)).failure?;
+        let started_at = Instant::now();
+        let found = std::iter::once(known_seed).chain(0..seed_count).find_map(|seed| {
+            let failure = run_schedule(seed, false, Some(mutation)).failure?;
             (!failure.starts_with("repair") && !failure.starts_with("bootstrap"))
                 .then_some((seed, failure))
         });
         match found {
             Some((seed, failure)) => println!(
-                "{mistake:?}: seed {seed}, {:.1} s: {failure}",
-                begin.elapsed().as_secs_f64()
+                "{mutation:?}: seed {seed}, {:.1} s: {failure}",
+                started_at.elapsed().as_secs_f64()
             ),
             None => {
                 println!(
-                    "{mistake:?}: missed in {most}, {:.1} s",
-                    begin.elapsed().as_secs_f64()
+                    "{mutation:?}: missed in {seed_count}, {:.1} s",
+                    started_at.elapsed().as_secs_f64()
                 );
-                missed.push(mistake);
+                missed.push(mutation);
             }
         }
     }

@@ -3,60 +3,60 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::clusters::Clusters;
-use super::events::WorldEvent;
+use super::clusters::MultiClusterState;
+use super::events::SimEvent;
 use super::oracle::Oracle;
-use super::plan::Plan;
-use super::postgres::{Connection, Postgres, PostgresState, V};
+use super::plan::FaultPlan;
+use super::postgres::{Connection, Postgres, PostgresState, SimId};
 use super::rng::Rng;
-use crate::planted::Mistake;
+use crate::planted::Mutation;
 use crate::{
-    Durable, Event, KEPT, Message, Millis, Node, Register, Timing, WantedConfiguration, Watch,
+    PersistentState, Event, MAX_ERAS, Message, Millis, Node, WitnessState, Timing, DesiredConfiguration, HeartbeatMonitor,
 };
 
 /// One simulated instance. It keeps its slot when a lost volume gives it a new voter ID.
-pub struct Slot {
-    pub id: V,
+pub struct InstanceSlot {
+    pub id: SimId,
     /// Incremented on every start and crash, to invalidate pending events.
     pub boot: u64,
     pub up: bool,
     pub frozen: bool,
-    pub held: Vec<WorldEvent>,
-    pub node: Option<Node<V>>,
-    pub disk: Durable<V>,
+    pub postponed: Vec<SimEvent>,
+    pub node: Option<Node<SimId>>,
+    pub disk: PersistentState<SimId>,
     pub pg: Postgres,
     pub starting: bool,
-    pub watch: Watch,
+    pub witness_monitor: HeartbeatMonitor,
     /// When the queued detaches finish, if they are slow (see [`World::extra_latency`]).
-    pub cutting: Millis,
+    pub detaching_until: Millis,
 }
 
 /// The witness's slot number in the simulated network.
-pub const WITNESS: usize = 9;
+pub const WITNESS_SLOT: usize = 9;
 
 pub struct World {
     pub now: Millis,
     /// Additional latency of every message, in milliseconds. If it is nonzero, detaches also take
     /// longer and run one after another, as they do in the instance manager.
-    pub far: Millis,
+    pub extra_latency: Millis,
     pub rng: Rng,
-    pub slots: Vec<Slot>,
-    pub witness: Option<(Register<V>, u64)>,
+    pub slots: Vec<InstanceSlot>,
+    pub witness: Option<(WitnessState<SimId>, u64)>,
     pub timing: Timing,
-    pub wish: WantedConfiguration<V>,
+    pub desired: DesiredConfiguration<SimId>,
     pub blocked: BTreeSet<(usize, usize)>,
-    pub plan: Plan,
-    pub quiet: bool,
+    pub plan: FaultPlan,
+    pub faults_disabled: bool,
     pub oracle: Oracle,
     pub trace: Option<Vec<String>>,
-    pub ids: u64,
+    pub last_id: u64,
     pub steps: u64,
-    pub mistake: Option<Mistake>,
+    pub mutation: Option<Mutation>,
     /// Set for a multi-cluster store.
-    pub clusters: Option<Clusters>,
+    pub clusters: Option<MultiClusterState>,
     /// The number of eras that a history retains.
-    pub kept: usize,
-    queue: BTreeMap<(Millis, u64), WorldEvent>,
+    pub max_eras: usize,
+    queue: BTreeMap<(Millis, u64), SimEvent>,
     sequence: u64,
 }
 
@@ -65,60 +65,60 @@ impl World {
         seed: u64,
         instances: usize,
         timing: Timing,
-        plan: Plan,
-        wish: WantedConfiguration<V>,
-        mistake: Option<Mistake>,
+        plan: FaultPlan,
+        desired: DesiredConfiguration<SimId>,
+        mutation: Option<Mutation>,
     ) -> Self {
         let mut world = Self {
             now: 1000,
-            far: 0,
+            extra_latency: 0,
             rng: Rng::new(seed),
             slots: Vec::new(),
-            witness: wish.witness.map(|w| (Register::new(w), 0)),
+            witness: desired.witness.map(|w| (WitnessState::new(w), 0)),
             timing,
             blocked: BTreeSet::new(),
             plan,
-            quiet: true,
+            faults_disabled: true,
             oracle: Oracle {
-                honest: true,
+                timing_holds: true,
                 ..Oracle::default()
             },
             trace: None,
-            ids: 0,
+            last_id: 0,
             steps: 0,
-            mistake,
+            mutation,
             clusters: None,
             // Usually a small limit, so that pruning happens early.
-            kept: [4, 5, 8, KEPT][(seed % 4) as usize],
+            max_eras: [4, 5, 8, MAX_ERAS][(seed % 4) as usize],
             queue: BTreeMap::new(),
             sequence: 0,
-            wish,
+            desired,
         };
         for i in 0..instances {
-            let mut slot = Slot {
-                id: i as V,
+            let mut slot = InstanceSlot {
+                id: i as SimId,
                 boot: 0,
                 up: false,
                 frozen: false,
-                held: Vec::new(),
+                postponed: Vec::new(),
                 node: None,
-                disk: Durable::default(),
+                disk: PersistentState::default(),
                 pg: Postgres::new(),
                 starting: false,
-                watch: Watch::default(),
-                cutting: 0,
+                witness_monitor: HeartbeatMonitor::default(),
+                detaching_until: 0,
             };
             if i == 0 {
-                slot.disk = Node::founding(&0, world.wish.durability);
-                slot.pg.copy = true;
-                slot.pg.wal.lines.push((1, 0));
-                slot.pg.wal.newest = 1;
+                slot.disk = Node::bootstrap_state(&0, world.desired.durability);
+                slot.pg.has_data = true;
+                slot.pg.wal.timelines.push((1, 0));
+                slot.pg.wal.max_timeline = 1;
                 slot.pg.wal.append(1, 1, false);
             }
             world.slots.push(slot);
             world.start(i);
         }
-        world.ids = 1;
+        world.last_id = 1;
         world
     }
 
@@ -128,67 +128,67 @@ impl World {
         }
     }
 
-    pub fn at(&mut self, delay: Millis, ev: WorldEvent) {
+    pub fn schedule(&mut self, delay: Millis, event: SimEvent) {
         self.sequence += 1;
-        self.queue.insert((self.now + delay, self.sequence), ev);
+        self.queue.insert((self.now + delay, self.sequence), event);
     }
 
-    pub fn by_id(&self, id: V) -> Option<usize> {
+    pub fn slot_of(&self, id: SimId) -> Option<usize> {
         self.slots.iter().position(|s| s.id == id)
     }
 
-    pub fn reaches(&self, a: usize, b: usize) -> bool {
+    pub fn can_reach(&self, a: usize, b: usize) -> bool {
         !self.blocked.contains(&(a, b))
     }
 
     /// Returns whether both directions work, as TCP requires.
-    pub fn connected(&self, a: usize, b: usize) -> bool {
-        self.reaches(a, b) && self.reaches(b, a)
+    pub fn is_connected(&self, a: usize, b: usize) -> bool {
+        self.can_reach(a, b) && self.can_reach(b, a)
     }
 
     // --- Instance lifecycle
 
     pub fn start(&mut self, i: usize) {
-        let seed = self.rng.next();
+        let seed = self.rng.next_u64();
         let slot = &mut self.slots[i];
         slot.boot += 1;
         slot.up = true;
         slot.frozen = false;
         slot.starting = false;
-        slot.watch = Watch::default();
+        slot.witness_monitor = HeartbeatMonitor::default();
         let mut node = Node::new(slot.id, slot.disk.clone(), self.timing, self.now, seed);
-        node.planted = self.mistake;
-        node.eras_kept = self.kept;
+        node.mutation = self.mutation;
+        node.max_eras = self.max_eras;
         slot.node = Some(node);
-        let (boot, copy) = (slot.boot, slot.pg.copy);
+        let (boot, has_data) = (slot.boot, slot.pg.has_data);
         self.log(|| format!("{i} starts"));
-        let wish = self.wish_known_to(i);
-        self.at(1, WorldEvent::Tick { slot: i, boot });
-        self.at(
+        let desired = self.desired_known_to(i);
+        self.schedule(1, SimEvent::Tick { slot: i, boot });
+        self.schedule(
             2,
-            WorldEvent::Tell {
+            SimEvent::NodeEvent {
                 slot: i,
                 boot,
                 run: None,
-                event: Event::Wish(wish),
+                event: Event::SpecChanged(desired),
             },
         );
-        if !copy {
-            self.at(
+        if !has_data {
+            self.schedule(
                 1,
-                WorldEvent::Tell {
+                SimEvent::NodeEvent {
                     slot: i,
                     boot,
                     run: None,
-                    event: Event::Lost { wiped: true },
+                    event: Event::PostgresLost { wiped: true },
                 },
             );
         }
         if self.witness.is_some() {
-            self.at(3, WorldEvent::Watch { slot: i, boot });
+            self.schedule(3, SimEvent::PollWitness { slot: i, boot });
         }
         if self.clusters.is_some() {
-            self.forget_clusters(i);
+            self.reset_cluster_view(i);
         }
     }
 
@@ -197,7 +197,7 @@ impl World {
         let slot = &mut self.slots[i];
         slot.up = false;
         slot.frozen = false;
-        slot.held.clear();
+        slot.postponed.clear();
         slot.node = None;
         slot.boot += 1;
         self.stop_postgres(i, PostgresState::Down);
@@ -209,49 +209,49 @@ impl World {
         let connection = slot.pg.connection.clone();
         let id = slot.id;
         slot.pg.stop(state);
-        slot.pg.reported = true;
+        slot.pg.exit_reported = true;
         slot.starting = false;
-        if let Some(c) = connection {
-            self.hang_up(i, id, &c);
+        if let Some(closed) = connection {
+            self.close_connection(i, id, &closed);
         }
     }
 
-    pub fn hang_up(&mut self, i: usize, id: V, c: &Connection) {
-        if self.reaches(i, c.slot) {
-            let delay = self.wire();
-            self.at(
+    pub fn close_connection(&mut self, i: usize, id: SimId, connection: &Connection) {
+        if self.can_reach(i, connection.slot) {
+            let delay = self.network_delay();
+            self.schedule(
                 delay,
-                WorldEvent::Closed {
-                    slot: c.slot,
-                    run: c.run,
+                SimEvent::ConnectionClosed {
+                    slot: connection.slot,
+                    run: connection.run,
                     from: id,
-                    connection: c.id,
+                    connection: connection.id,
                 },
             );
         }
     }
 
     /// Crashes PostgreSQL while the instance manager keeps running.
-    pub fn postgres_crash(&mut self, i: usize, remains: bool) {
-        if !self.slots[i].pg.runs() {
+    pub fn crash_postgres(&mut self, i: usize, leave_processes: bool) {
+        if !self.slots[i].pg.is_running() {
             return;
         }
         self.log(|| format!("{i} postgres crashes"));
         let node = self.slots[i].node.as_ref();
-        if remains && node.is_some_and(|n| n.serving().is_some()) {
+        if leave_processes && node.is_some_and(|n| n.serving_configuration().is_some()) {
             // The backends do not notice the crash immediately, and may be blocked on disk I/O.
             let longest = if self.rng.one_in(4) { 2_500 } else { 100 };
-            self.slots[i].pg.remains = self.rng.range(1, longest);
+            self.slots[i].pg.linger_time = self.rng.range(1, longest);
         } else {
             self.stop_postgres(i, PostgresState::Down);
         }
-        self.slots[i].pg.reported = false;
+        self.slots[i].pg.exit_reported = false;
         let (boot, run) = (self.slots[i].boot, Some(self.slots[i].pg.run));
         let delay = self.rng.range(1, 30);
-        let event = Event::Lost { wiped: false };
-        self.at(
+        let event = Event::PostgresLost { wiped: false };
+        self.schedule(
             delay,
-            WorldEvent::Tell {
+            SimEvent::NodeEvent {
                 slot: i,
                 boot,
                 run,
@@ -261,31 +261,31 @@ impl World {
     }
 
     /// Returns a random network delay for one packet.
-    pub fn wire(&mut self) -> Millis {
-        let way = if self.quiet || !self.rng.one_in(self.plan.late) {
+    pub fn network_delay(&mut self) -> Millis {
+        let delay = if self.faults_disabled || !self.rng.one_in(self.plan.delay_one_in) {
             self.rng.range(1, 6)
         } else {
             self.rng.range(5, 2_000)
         };
-        way + self.far
+        delay + self.extra_latency
     }
 
-    pub fn send(&mut self, i: usize, to: V, message: Message<V>) {
+    pub fn send(&mut self, i: usize, to: SimId, message: Message<SimId>) {
         let from = self.slots[i].id;
         if self.witness.as_ref().is_some_and(|(w, _)| w.me == to) {
             let boot = self.slots[i].boot;
-            return self.ask_witness(i, boot, Some(message));
+            return self.send_to_witness(i, boot, Some(message));
         }
-        let Some(j) = self.by_id(to) else { return };
-        if !self.reaches(i, j) || (!self.quiet && self.rng.one_in(self.plan.loss)) {
+        let Some(j) = self.slot_of(to) else { return };
+        if !self.can_reach(i, j) || (!self.faults_disabled && self.rng.one_in(self.plan.loss_one_in)) {
             return;
         }
-        let delay = self.wire();
-        if !self.quiet && self.rng.one_in(self.plan.repeat) {
+        let delay = self.network_delay();
+        if !self.faults_disabled && self.rng.one_in(self.plan.duplicate_one_in) {
             let later = self.rng.range(1, 1_500);
-            self.at(
+            self.schedule(
                 later,
-                WorldEvent::Deliver {
+                SimEvent::Deliver {
                     slot: j,
                     from,
                     to,
@@ -293,9 +293,9 @@ impl World {
                 },
             );
         }
-        self.at(
+        self.schedule(
             delay,
-            WorldEvent::Deliver {
+            SimEvent::Deliver {
                 slot: j,
                 from,
                 to,
@@ -304,16 +304,16 @@ impl World {
         );
     }
 
-    pub fn ask_witness(&mut self, i: usize, boot: u64, message: Option<Message<V>>) {
-        if self.connected(i, WITNESS) {
-            let (delay, asked) = (self.wire(), self.now);
-            self.at(
+    pub fn send_to_witness(&mut self, i: usize, boot: u64, message: Option<Message<SimId>>) {
+        if self.is_connected(i, WITNESS_SLOT) {
+            let (delay, read_started_at) = (self.network_delay(), self.now);
+            self.schedule(
                 delay,
-                WorldEvent::Read {
+                SimEvent::WitnessRead {
                     slot: i,
                     boot,
                     message,
-                    asked,
+                    read_started_at,
                 },
             );
         }
@@ -323,20 +323,20 @@ impl World {
 
     /// Handles the next event if it is due by `until`. Returns false if there is none or an
     /// invariant has been violated.
-    pub fn next(&mut self, until: Millis) -> bool {
-        let Some((&(at, n), _)) = self.queue.first_key_value() else {
+    pub fn run_next_event(&mut self, until: Millis) -> bool {
+        let Some((&(due_at, sequence), _)) = self.queue.first_key_value() else {
             return false;
         };
-        if at > until {
+        if due_at > until {
             self.now = until;
             return false;
         }
-        self.now = at;
+        self.now = due_at;
         self.steps += 1;
-        let Some(ev) = self.queue.remove(&(at, n)) else {
+        let Some(event) = self.queue.remove(&(due_at, sequence)) else {
             return false;
         };
-        self.handle(ev);
+        self.handle(event);
         self.oracle.failure.is_none()
     }
 }

@@ -61,7 +61,7 @@ impl ClusterLink {
             && self
                 .primary_configuration
                 .as_ref()
-                .is_none_or(|recorded| recorded.at() < configuration.at())
+                .is_none_or(|recorded| recorded.term_version() < configuration.term_version())
         {
             self.primary_configuration = Some(configuration.clone());
         }

@@ -107,6 +107,6 @@ impl PeerDirectory {
         let milliseconds = |seconds: u32| u64::from(seconds) * 1_000;
         let longest = self.detection_seconds();
         let shortest = self.all_detection_seconds().min().unwrap_or(longest);
-        Timing::new(milliseconds(longest)).beside(milliseconds(shortest))
+        Timing::new(milliseconds(longest)).with_shortest_detection(milliseconds(shortest))
     }
 }

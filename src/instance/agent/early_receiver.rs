@@ -11,7 +11,7 @@ use tracing::debug;
 
 use super::{Agent, voter_names};
 use crate::postgres::settings;
-use domicile_failover::{Local, Role, held};
+use domicile_failover::{LocalState, Role, held_eras};
 
 /// The election winner that this instance expects to follow.
 pub(super) struct ExpectedUpstream {
@@ -25,25 +25,25 @@ impl Agent {
     /// Returns the term and voter ID of the primary that is about to be promoted, if this instance
     /// has accepted its configuration and has no upstream.
     fn elected_primary(&self) -> Option<(u64, &String)> {
-        let durable = self.node.durable();
+        let durable = self.node.persistent_state();
         let configuration = durable.configuration.as_ref()?;
         let idle = !self.operations.is_running() && !self.operations.has_queued();
-        let detached = matches!(self.node.local(), Local::Standing { .. })
+        let detached = matches!(self.node.local_state(), LocalState::Detached { .. })
             && *self.node.role() == Role::Voter
             && !durable.rebuilding;
         let promotion_pending = configuration.term == durable.promised
             && durable.coordinator.as_ref() == Some(&configuration.primary)
             && configuration.primary != self.postgres.me
-            && !self.node.knows_dead(configuration.term);
+            && !self.node.is_known_dead(configuration.term);
         (idle && detached && promotion_pending).then_some((configuration.term, &configuration.primary))
     }
 
     /// Returns the last timeline of the local WAL.
     fn last_timeline(&self) -> Option<u32> {
-        let Local::Standing { end } = self.node.local() else {
+        let LocalState::Detached { end } = self.node.local_state() else {
             return None;
         };
-        let last = held(&self.node.durable().history, *end).last();
+        let last = held_eras(&self.node.persistent_state().history, *end).last();
         last.map(|era| era.timeline).filter(|t| *t > 0)
     }
 
@@ -58,7 +58,7 @@ impl Agent {
             // follows the primary in the usual way.
             (Some((term, _)), Some(e)) if e.term == *term => {
                 was_waiting
-                    && e.since.elapsed() < Duration::from_millis(self.directory.timing().promotion)
+                    && e.since.elapsed() < Duration::from_millis(self.directory.timing().promotion_timeout)
             }
             (Some((term, voter)), _) => {
                 let is_waiting = self.start_early_receiver(voter);

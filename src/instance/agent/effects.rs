@@ -12,14 +12,14 @@ use super::envelope::Envelope;
 use super::following::UpstreamState;
 use super::operations::Operation;
 use super::{Agent, voter_names};
-use domicile_failover::{Durable, Effect, Message, Story};
+use domicile_failover::{PersistentState, Effect, Message, FailoverMilestone};
 
 impl Agent {
     pub(super) async fn apply_effect(&mut self, effect: Effect<String>) {
         match effect {
             Effect::Persist(state) => self.persist(state).await,
             Effect::Send(to, message) => self.send(to, message),
-            Effect::Cut => {
+            Effect::Detach => {
                 self.following = UpstreamState::default();
                 self.operations.cancel_and_detach(&mut self.postgres).await;
             }
@@ -31,24 +31,24 @@ impl Agent {
                 );
                 self.following.upstream = None;
             }
-            Effect::Enforce(rule) => self.operations.push(Operation::EnforceQuorum(rule)),
+            Effect::EnforceQuorum(rule) => self.operations.push(Operation::EnforceQuorum(rule)),
             Effect::Promote => self.operations.push(Operation::Promote),
-            Effect::Serve { until } => {
+            Effect::ExtendLease { until } => {
                 if let Some(postmaster) = self.postgres.server.live_postmaster() {
                     self.postgres.server.set_lease_deadline(until);
                     self.lease_guard.extend(postmaster, until);
                 }
             }
             Effect::StopCleanly => {
-                let successor = self.node.heir().cloned();
+                let successor = self.node.switchover_target().cloned();
                 self.operations.push(Operation::ShutDownCleanly(successor));
             }
-            Effect::Tell(milestone) => {
-                if matches!(milestone, Story::Promoted { .. }) {
+            Effect::Report(milestone) => {
+                if matches!(milestone, FailoverMilestone::Promoted { .. }) {
                     self.polls.reset_standbys();
                     self.shutdown_state.record_promoted();
                 }
-                self.failover_tracker.record(milestone, self.node.durable().at().0);
+                self.failover_tracker.record(milestone, self.node.persistent_state().term_version().0);
             }
         }
     }
@@ -56,7 +56,7 @@ impl Agent {
     /// Writes the durable state, and retries until it succeeds. The agent sends no vote or
     /// heartbeat in the meantime. If the write takes too long, the lease expires and the watchdog
     /// kills PostgreSQL.
-    pub(super) async fn persist(&mut self, state: Durable<String>) {
+    pub(super) async fn persist(&mut self, state: PersistentState<String>) {
         loop {
             match self.state_file.write(&state) {
                 Ok(()) => return,

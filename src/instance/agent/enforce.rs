@@ -12,7 +12,7 @@ use crate::postgres::session::Session;
 use crate::postgres::settings;
 use crate::postgres::{proc, wal};
 use crate::replication::synchronous_rule;
-use domicile_failover::{Lsn, Rule};
+use domicile_failover::{Lsn, SyncQuorum};
 
 /// Interval between checks whether PostgreSQL has loaded the new setting.
 const RELOAD_POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -23,7 +23,7 @@ const WAL_SENDER_RELOAD_TIMEOUT: Duration = Duration::from_millis(3500);
 impl LocalPostgres {
     /// Applies `quorum`, and returns the end of the WAL at a point when the setting is certain to
     /// be in effect.
-    pub async fn enforce_quorum(&self, quorum: &Rule<String>) -> anyhow::Result<Lsn> {
+    pub async fn enforce_quorum(&self, quorum: &SyncQuorum<String>) -> anyhow::Result<Lsn> {
         let setting = synchronous_rule::render(quorum);
         let changed = synchronous_rule::write_conf(&self.run_dir, &setting)?;
         let process = self.server.live_postmaster().context("PostgreSQL is not running")?;

@@ -34,7 +34,7 @@ mod tests {
 
     use super::*;
     use crate::peers::MAX_MESSAGE_BYTES;
-    use domicile_failover::{Configuration, Copy, Durability, Era, KEPT, Rule};
+    use domicile_failover::{Configuration, WalState, Durability, Era, MAX_ERAS, SyncQuorum};
 
     /// Limits imposed by the schema of the store's status.
     const MAX_VOTERS: usize = 32;
@@ -50,7 +50,7 @@ mod tests {
             primary: voter.clone(),
             voters: voters.clone(),
             witness: Some(voter.clone()),
-            sync: Rule {
+            sync: SyncQuorum {
                 members: voters.clone(),
                 acks: usize::MAX,
             },
@@ -62,7 +62,7 @@ mod tests {
             timeline: u32::MAX,
             start: u64::MAX,
         };
-        let history = vec![era; KEPT];
+        let history = vec![era; MAX_ERAS];
         let longest = [
             Message::Heartbeat {
                 configuration: configuration.clone(),
@@ -72,7 +72,7 @@ mod tests {
             },
             Message::Vote {
                 term: u64::MAX,
-                copy: Some(Copy {
+                wal: Some(WalState {
                     end: u64::MAX,
                     history: history.clone(),
                 }),

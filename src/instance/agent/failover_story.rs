@@ -8,7 +8,7 @@ use tracing::{info, warn};
 use super::view::FailoverMilestones;
 use super::voter_names;
 use domicile_api::privacy_data_store::failover_reasons;
-use domicile_failover::{Message, Story, Term};
+use domicile_failover::{Message, FailoverMilestone, Term};
 
 /// The failover in progress, and the last failover that made this instance the primary.
 #[derive(Default)]
@@ -25,9 +25,9 @@ impl FailoverTracker {
     /// Tracks, from the primary's messages, whether its step-down is a switchover.
     pub(super) fn observe_message(&mut self, message: &Message<String>) {
         match message {
-            Message::Farewell { successor, .. } => self.switchover_announced = successor.is_some(),
+            Message::SteppedDown { successor, .. } => self.switchover_announced = successor.is_some(),
             // Any earlier announcement came from a previous primary's switchover.
-            Message::Heartbeat { .. } | Message::Ending { .. } => self.switchover_announced = false,
+            Message::Heartbeat { .. } | Message::Stopping { .. } => self.switchover_announced = false,
             _ => {}
         }
     }
@@ -46,10 +46,10 @@ impl FailoverTracker {
     }
 
     /// Records and logs a milestone. `term` is the term of this instance's configuration.
-    pub(super) fn record(&mut self, milestone: Story<String>, term: Term) {
+    pub(super) fn record(&mut self, milestone: FailoverMilestone<String>, term: Term) {
         let now = Some(Timestamp::now());
         match milestone {
-            Story::Detected { primary, direct } => {
+            FailoverMilestone::FailureDetected { primary, direct } => {
                 let reason = self.failover_reason(term, direct);
                 info!(
                     primary,
@@ -62,18 +62,18 @@ impl FailoverTracker {
                     ..FailoverMilestones::default()
                 };
             }
-            Story::Fenced { term } => {
+            FailoverMilestone::Fenced { term } => {
                 info!(
                     term,
                     "the former primary is fenced: enough voters no longer accept it as the primary"
                 );
                 self.current.fenced_at = now;
             }
-            Story::Elected { term } => {
+            FailoverMilestone::Elected { term } => {
                 info!(term, "elected as primary by a majority of voters");
                 self.current.elected_at = now;
             }
-            Story::Promoted { term } => {
+            FailoverMilestone::Promoted { term } => {
                 info!(term, "promoted to primary");
                 self.current.promoted_at = now;
                 self.current.term = term;
@@ -81,11 +81,11 @@ impl FailoverTracker {
                 self.last = Some(std::mem::take(&mut self.current));
                 self.stall_reason = None;
             }
-            Story::SteppedDown { term, why: cause } => {
+            FailoverMilestone::SteppedDown { term, reason: cause } => {
                 // The watchdog stays on guard until PostgreSQL is gone: this process may be frozen before that.
                 warn!(term, reason = cause, "stepping down as primary");
             }
-            Story::Stuck(cause) => {
+            FailoverMilestone::Blocked(cause) => {
                 if self.stall_reason != Some(cause) {
                     info!(reason = cause, "no new primary was elected");
                 }

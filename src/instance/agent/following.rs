@@ -9,7 +9,7 @@ use super::{Agent, voter_names};
 use crate::postgres::conninfo::Upstream;
 use crate::postgres::settings;
 use crate::replication::relay::{LocalWalEnd, RelayPeer};
-use domicile_failover::Local;
+use domicile_failover::LocalState;
 use domicile_shared::clock::boottime_ms;
 
 /// The standby's configured or pending upstream.
@@ -40,7 +40,7 @@ impl Agent {
     pub(super) fn retry_pending_follow(&mut self) {
         if !self.operations.is_running()
             && self.following.upstream.is_none()
-            && let Local::Following { upstream, .. } = self.node.local()
+            && let LocalState::Following { upstream, .. } = self.node.local_state()
             && self.postgres.server.live_postmaster().is_some()
         {
             let voter = upstream.clone();
@@ -55,7 +55,7 @@ impl Agent {
     pub(super) fn follow_to_new_address(&mut self, instance: &str) {
         if let Some(upstream) = &self.following.upstream
             && upstream.name == instance
-            && let Local::Following { upstream, .. } = self.node.local()
+            && let LocalState::Following { upstream, .. } = self.node.local_state()
         {
             let voter = upstream.clone();
             self.follow(&voter, None);
@@ -66,7 +66,7 @@ impl Agent {
     pub(super) fn follow_with_slot(&mut self) {
         if !self.operations.is_running()
             && self.following.upstream.is_some()
-            && let Local::Following { upstream, .. } = self.node.local()
+            && let LocalState::Following { upstream, .. } = self.node.local_state()
             && self.node.primary(boottime_ms()) == Some(upstream)
         {
             let voter = upstream.clone();
@@ -114,18 +114,18 @@ impl Agent {
     /// Returns the end of the local WAL, and the timeline on which the upstream continues from
     /// there.
     fn local_wal_end(&self) -> Option<LocalWalEnd> {
-        let Local::Following { end, .. } = self.node.local() else {
+        let LocalState::Following { end, .. } = self.node.local_state() else {
             return None;
         };
-        LocalWalEnd::from_history(&self.node.durable().history, *end)
+        LocalWalEnd::from_history(&self.node.persistent_state().history, *end)
     }
 
     /// Tells the relay to open connections in advance to the instances that could become the
     /// upstream.
     pub(super) fn prepare_relay_sessions(&self) {
         let upstream = self.following.upstream.as_ref().map(|u| u.name.as_str());
-        let is_primary = self.node.local() == &Local::Leading;
-        let voters = self.node.durable().configuration.iter();
+        let is_primary = self.node.local_state() == &LocalState::Primary;
+        let voters = self.node.persistent_state().configuration.iter();
         let others = voters
             .flat_map(|c| &c.voters)
             .map(|voter| voter_names::instance_of(voter))

@@ -19,7 +19,7 @@ use crate::clusters::word::ClusterReport;
 use crate::peers::PeerEvent;
 use crate::postgres::settings;
 use domicile_api::PrivacyDataStore;
-use domicile_failover::{Event, Node, WantedConfiguration};
+use domicile_failover::{Event, Node, DesiredConfiguration};
 use domicile_shared::clock::boottime_ms;
 
 impl Agent {
@@ -54,14 +54,14 @@ impl Agent {
             // the instance's own messages.
             PeerEvent::Down { name, .. } if !self.is_directly_reachable(&name) => None,
             PeerEvent::Down { name, reason } => {
-                let configuration = self.node.durable().configuration.as_ref()?;
+                let configuration = self.node.persistent_state().configuration.as_ref()?;
                 let voter = configuration
                     .voters
                     .iter()
                     .find(|v| voter_names::instance_of(v) == name)?
                     .clone();
                 debug!(name, why = reason, "another voting instance is down");
-                Some(Event::Dead(voter))
+                Some(Event::PeerDown(voter))
             }
             PeerEvent::Up { name } => {
                 self.send_report_to(&name);
@@ -77,7 +77,7 @@ impl Agent {
             WitnessEvent::Observed(voter) => {
                 if self.witness.record_voter(voter) {
                     let store = self.directory.store()?;
-                    return Some(Event::Wish(self.compute_desired_configuration(&store)));
+                    return Some(Event::SpecChanged(self.compute_desired_configuration(&store)));
                 }
             }
         }
@@ -117,23 +117,23 @@ impl Agent {
                 self.postgres.reset_session();
                 // If the agent stopped PostgreSQL, the operation that did so reports the exit.
                 if !by_agent {
-                    if self.node.serving().is_some() {
+                    if self.node.serving_configuration().is_some() {
                         // The detach that follows kills any remaining processes, while the standbys
                         // detach in parallel.
-                        return Some(Event::Lost { wiped: false });
+                        return Some(Event::PostgresLost { wiped: false });
                     }
                     self.operations.cancel_and_terminate(postmaster, &mut self.postgres).await;
                 }
             }
             AgentInput::Wiped => {
-                if !self.node.durable().history.is_empty() || !self.node.durable().rebuilding {
-                    return Some(Event::Lost { wiped: true });
+                if !self.node.persistent_state().history.is_empty() || !self.node.persistent_state().rebuilding {
+                    return Some(Event::PostgresLost { wiped: true });
                 }
             }
             AgentInput::Bootstrapped => {
-                if self.node.durable().configuration.is_none() {
+                if self.node.persistent_state().configuration.is_none() {
                     info!("bootstrapping a new store with this instance as its first voter");
-                    let durable = Node::founding(&self.postgres.me, self.directory.durability());
+                    let durable = Node::bootstrap_state(&self.postgres.me, self.directory.durability());
                     self.persist(durable.clone()).await;
                     let now = boottime_ms();
                     let me = self.postgres.me.clone();
@@ -147,7 +147,7 @@ impl Agent {
             AgentInput::Rebuilt(history) => {
                 return Some(Event::Rebuilt { history });
             }
-            AgentInput::Stranded => return Some(Event::Stranded),
+            AgentInput::Stranded => return Some(Event::StreamingRejected),
             AgentInput::UseSlot => self.follow_with_slot(),
             AgentInput::SlotsReadyOn(target) => {
                 self.requests.slots_ready_on = Some(target);
@@ -155,8 +155,8 @@ impl Agent {
             }
             AgentInput::Shutdown => {
                 self.shutdown_state.request_shutdown();
-                if self.node.serving().is_some() {
-                    return Some(Event::HandOver(None));
+                if self.node.serving_configuration().is_some() {
+                    return Some(Event::Switchover(None));
                 }
             }
         }
@@ -175,7 +175,7 @@ impl Agent {
         }
         self.update_peer_addresses();
         let desired = self.compute_desired_configuration(&new);
-        self.step(Event::Wish(desired)).await;
+        self.step(Event::SpecChanged(desired)).await;
         let fence = store_view::is_fenced(&new, &self.config.instance);
         if fence != self.requests.fenced {
             self.requests.fenced = fence;
@@ -191,11 +191,11 @@ impl Agent {
         self.peers.set_detection_timeout(detection);
     }
 
-    fn compute_desired_configuration(&mut self, store: &PrivacyDataStore) -> WantedConfiguration<String> {
-        self.clusters.desired_computed_for = Some(self.node.durable().at());
+    fn compute_desired_configuration(&mut self, store: &PrivacyDataStore) -> DesiredConfiguration<String> {
+        self.clusters.desired_computed_for = Some(self.node.persistent_state().term_version());
         // Prefer the configuration in effect over one that the primary has only proposed.
-        let current = self.node.serving();
-        let current = current.or(self.node.durable().configuration.as_ref());
+        let current = self.node.serving_configuration();
+        let current = current.or(self.node.persistent_state().configuration.as_ref());
         let durability = self.directory.durability();
         let mut desired = desired_configuration(store, current, &self.postgres.me, durability);
         // A witness in the API server would be lost together with this cluster, so it is used only
@@ -219,10 +219,10 @@ impl Agent {
     pub(super) async fn refresh_desired_configuration(&mut self) {
         if let Some(store) = self.directory.store()
             && !store.spec.other_clusters().is_empty()
-            && self.clusters.desired_computed_for != Some(self.node.durable().at())
+            && self.clusters.desired_computed_for != Some(self.node.persistent_state().term_version())
         {
             let desired = self.compute_desired_configuration(&store);
-            self.step(Event::Wish(desired)).await;
+            self.step(Event::SpecChanged(desired)).await;
         }
     }
 }

@@ -144,7 +144,7 @@ struct Agent {
 /// loss.
 pub fn reset_votes(dir: &Path) -> anyhow::Result<()> {
     let previous = StateFile::open(dir)?.1.unwrap_or_default();
-    StateFile::recreate(dir, &previous.on_another_disk())
+    StateFile::recreate(dir, &previous.for_new_volume())
 }
 
 /// Spawns the agent. Fails if the state file cannot be read or created, or if the peer port is in
@@ -252,7 +252,7 @@ impl Agent {
             }
             self.poll_postgres();
             self.witness.read_when_due(
-                self.node.serving().is_some(),
+                self.node.serving_configuration().is_some(),
                 self.node.witness_to_read(boottime_ms()).is_some(),
             );
             self.operations.start_next(&self.postgres);
@@ -292,7 +292,7 @@ impl Agent {
         if self.is_busy() {
             return BUSY_TICK_INTERVAL;
         }
-        let remaining_ms = self.node.until_due(boottime_ms());
+        let remaining_ms = self.node.time_until_next_action(boottime_ms());
         remaining_ms.map_or(IDLE_TICK_INTERVAL, |ms| IDLE_TICK_INTERVAL.min(Duration::from_millis(ms)))
     }
 
@@ -300,12 +300,12 @@ impl Agent {
     fn is_busy(&self) -> bool {
         let settled = match self.node.role() {
             Role::Primary(primary) => {
-                primary.change.is_none() && primary.renewal.is_none() && primary.handing.is_none()
+                primary.reconfiguration.is_none() && primary.renewal.is_none() && primary.switchover.is_none()
             }
             // A voter without a configuration is only waiting for the manager or for a message from
             // a primary.
             Role::Voter => {
-                self.node.durable().configuration.is_none()
+                self.node.persistent_state().configuration.is_none()
                     || self.node.primary(boottime_ms()).is_some()
             }
             Role::PreVoting { .. } | Role::Electing(_) => false,
@@ -316,10 +316,10 @@ impl Agent {
     /// Passes an event to the state machine and applies the resulting effects.
     async fn step(&mut self, event: Event<String>) {
         let effects = self.node.step(boottime_ms(), event);
-        let term = self.node.durable().at().0;
+        let term = self.node.persistent_state().term_version().0;
         self.witness.set_context(WitnessContext {
-            detection: self.directory.timing().detection,
-            dead_term: self.node.knows_dead(term).then_some(term),
+            detection: self.directory.timing().detection_timeout,
+            dead_term: self.node.is_known_dead(term).then_some(term),
         });
         for effect in effects {
             self.apply_effect(effect).await;

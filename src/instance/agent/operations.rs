@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 
 use super::postgres::{LocalPostgres, ReplicationStatus};
 use crate::postgres::proc::ProcessId;
-use domicile_failover::Rule;
+use domicile_failover::SyncQuorum;
 
 /// Time after which a clean shutdown escalates to an immediate one.
 const CLEAN_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -24,7 +24,7 @@ pub(super) enum Operation {
     /// Stops the WAL receiver, or PostgreSQL itself if it is a primary, so that nothing is
     /// acknowledged any more.
     Detach,
-    EnforceQuorum(Rule<String>),
+    EnforceQuorum(SyncQuorum<String>),
     Promote,
     /// Shuts down so that the given successor, or every standby if there is none, receives all WAL.
     ShutDownCleanly(Option<String>),
@@ -41,7 +41,7 @@ pub(super) enum Operation {
 /// The result of an [`Operation`].
 pub(super) enum OperationOutcome {
     Detached(Option<u64>),
-    QuorumEnforced(Rule<String>, u64),
+    QuorumEnforced(SyncQuorum<String>, u64),
     Promoted(u32, u64),
     Stopped(Option<u64>),
     Replayed(u64),

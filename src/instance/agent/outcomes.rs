@@ -20,12 +20,12 @@ impl Agent {
                 if self.postgres.server.live_postmaster().is_none() || !self.postgres.server.is_writable() {
                     self.lease_guard.release();
                 }
-                Some(Event::Cut { end })
+                Some(Event::Detached { end })
             }
             OperationOutcome::QuorumEnforced(quorum, position) => {
                 self.applied_quorum.record_enforced(&quorum);
                 self.polls.record_response();
-                Some(Event::Enforced { rule: quorum, position })
+                Some(Event::QuorumEnforced { quorum, position })
             }
             OperationOutcome::Promoted(timeline, start) => {
                 self.polls.record_response();
@@ -34,20 +34,20 @@ impl Agent {
             OperationOutcome::Stopped(end) => {
                 self.shutdown_state.record_stopped();
                 self.lease_guard.release();
-                Some(Event::Stopped { end })
+                Some(Event::StoppedCleanly { end })
             }
-            OperationOutcome::Replayed(end) => Some(Event::Standby { end }),
-            OperationOutcome::Received(from, end) => Some(Event::Received { from, end }),
+            OperationOutcome::Replayed(end) => Some(Event::StandbyStarted { end }),
+            OperationOutcome::Received(from, end) => Some(Event::WalReceived { from, end }),
             OperationOutcome::Standbys(status) => {
                 self.polls.record_response();
-                Some(Event::Standbys {
+                Some(Event::ReplicationStatus {
                     position: status.position,
                     streaming: self.polls.update_streaming(&status),
                 })
             }
             OperationOutcome::Terminated => {
                 self.lease_guard.release();
-                Some(Event::Lost { wiped: false })
+                Some(Event::PostgresLost { wiped: false })
             }
             OperationOutcome::Failed(operation, error) => {
                 self.on_failure(operation, &error).await;
@@ -75,9 +75,9 @@ impl Agent {
         self.postgres.reset_session();
         // The next attempt, change or poll retries. A primary that stays unresponsive for too long
         // is treated as dead.
-        let serving = self.node.serving().is_some();
+        let serving = self.node.serving_configuration().is_some();
         if operation == "promote" || (serving && self.polls.time_since_response() >= self.unresponsive_timeout()) {
-            let term = self.node.durable().promised;
+            let term = self.node.persistent_state().promised;
             if operation == "promote" {
                 error!(term, error, "stopping PostgreSQL: promotion failed");
             } else {
@@ -93,7 +93,7 @@ impl Agent {
         }
         if operation == "enforce" {
             self.applied_quorum.record_rejected();
-            if let Some(quorum) = self.node.rule() {
+            if let Some(quorum) = self.node.sync_quorum() {
                 // Retry for a candidate too, which would otherwise wait for the result until its
                 // election times out.
                 self.operations.push(Operation::EnforceQuorum(quorum.clone()));

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use super::operations::Operation;
 use super::postgres::ReplicationStatus;
 use super::{Agent, BUSY_TICK_INTERVAL};
-use domicile_failover::{Local, Role, Streaming};
+use domicile_failover::{LocalState, Role, StandbyProgress};
 
 /// Poll interval while no transition is in progress.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -50,7 +50,7 @@ impl PollState {
 
     /// Records which standbys are streaming, and returns the flush LSN and streaming duration of
     /// each.
-    pub(super) fn update_streaming(&mut self, status: &ReplicationStatus) -> BTreeMap<String, Streaming> {
+    pub(super) fn update_streaming(&mut self, status: &ReplicationStatus) -> BTreeMap<String, StandbyProgress> {
         let now = Instant::now();
         self.streaming_since
             .retain(|name, _| status.flushed.contains_key(name));
@@ -58,9 +58,9 @@ impl PollState {
             .iter()
             .map(|(name, flushed)| {
                 let since = *self.streaming_since.entry(name.clone()).or_insert(now);
-                let streaming = Streaming {
-                    flushed: *flushed,
-                    since: u64::try_from((now - since).as_millis()).unwrap_or(u64::MAX),
+                let streaming = StandbyProgress {
+                    flush_lsn: *flushed,
+                    streaming_for: u64::try_from((now - since).as_millis()).unwrap_or(u64::MAX),
                 };
                 (name.clone(), streaming)
             })
@@ -91,14 +91,14 @@ impl Agent {
     /// Returns the query to poll with and its interval, which is shorter while the protocol is
     /// waiting for the result.
     fn next_poll(&self) -> Option<(Operation, Duration)> {
-        let rebuilding = self.node.durable().rebuilding;
-        match self.node.local() {
-            Local::Down { .. } if !self.postgres.server.is_writable() => {
+        let rebuilding = self.node.persistent_state().rebuilding;
+        match self.node.local_state() {
+            LocalState::Down { .. } if !self.postgres.server.is_writable() => {
                 Some((Operation::WaitForReplay, Duration::from_millis(20)))
             }
-            Local::Following { upstream, .. } => {
+            LocalState::Following { upstream, .. } => {
                 let catching_up =
-                    matches!(self.node.role(), Role::Electing(_)) || self.node.levelling();
+                    matches!(self.node.role(), Role::Electing(_)) || self.node.is_catching_up();
                 let interval = match (catching_up, rebuilding) {
                     (true, _) => BUSY_TICK_INTERVAL,
                     (false, true) => Duration::from_millis(100),
@@ -106,11 +106,11 @@ impl Agent {
                 };
                 Some((Operation::QueryReceivedLsn(upstream.clone()), interval))
             }
-            Local::Leading => {
-                let changing = matches!(self.node.role(), Role::Primary(p) if p.change.is_some());
+            LocalState::Primary => {
+                let changing = matches!(self.node.role(), Role::Primary(p) if p.reconfiguration.is_some());
                 let streaming = &self.polls.streaming_since;
-                let standby_missing = self.node.serving().is_some_and(|c| {
-                    c.copies()
+                let standby_missing = self.node.serving_configuration().is_some_and(|c| {
+                    c.data_voters()
                         .any(|v| *v != self.postgres.me && !streaming.contains_key(v))
                 });
                 let interval = match (changing, standby_missing) {

@@ -7,7 +7,7 @@ use tracing::info;
 use super::view::{AgentView, UpstreamSource};
 use super::{Agent, voter_names};
 use crate::replication::synchronous_rule;
-use domicile_failover::{Node, shared};
+use domicile_failover::{Node, last_common_era};
 use domicile_shared::clock::boottime_ms;
 
 impl AgentView {
@@ -15,18 +15,18 @@ impl AgentView {
     pub(super) fn from_node(node: &Node<String>, me: &str) -> Self {
         Self {
             me: me.to_owned(),
-            desired_mode: node.wanted(),
-            serving: node.serving().is_some(),
-            configuration: node.durable().configuration.clone(),
+            desired_mode: node.desired_mode(),
+            serving: node.serving_configuration().is_some(),
+            configuration: node.persistent_state().configuration.clone(),
             primary_configuration: None,
-            history: node.durable().history.clone(),
+            history: node.persistent_state().history.clone(),
             primary: None,
             clone_source: None,
             upstream: None,
             sync_standby_names: synchronous_rule::UNSATISFIABLE_QUORUM.to_owned(),
             quorum_effective_since: None,
-            rebuilding: node.durable().rebuilding,
-            has_held_data: node.durable().rebuilding || !node.durable().history.is_empty(),
+            rebuilding: node.persistent_state().rebuilding,
+            has_held_data: node.persistent_state().rebuilding || !node.persistent_state().history.is_empty(),
             addresses: BTreeMap::new(),
             relay_sessions: Vec::new(),
             fenced: false,
@@ -46,7 +46,7 @@ impl Agent {
         if primary.is_some() {
             self.failover_tracker.clear_stall_reason();
         }
-        let serving = self.node.serving().is_some();
+        let serving = self.node.serving_configuration().is_some();
         let witness_error = match serving {
             true => self.witness.bucket_error().map(str::to_owned),
             false => self.witness.storage_error(),
@@ -64,7 +64,7 @@ impl Agent {
             stall_message: self.stall_message(),
             witness_error,
             failover: self.failover_tracker.last().cloned(),
-            may_shut_down: self.shutdown_state.may_shut_down(self.node.serving().is_some()),
+            may_shut_down: self.shutdown_state.may_shut_down(self.node.serving_configuration().is_some()),
             ..AgentView::from_node(&self.node, &self.postgres.me)
         };
         self.view.send_if_modified(|current| {
@@ -95,8 +95,8 @@ impl Agent {
             return None;
         }
         let upstream = self.directory.upstream(primary, self.config.port)?;
-        let history = self.node.seen_history()?.clone();
-        let shared = shared(&self.node.durable().history, &history);
+        let history = self.node.primary_history()?.clone();
+        let shared = last_common_era(&self.node.persistent_state().history, &history);
         Some(UpstreamSource {
             upstream,
             shared_timeline: shared.map(|era| era.timeline),
@@ -107,7 +107,7 @@ impl Agent {
     /// Describes why there is no primary, as far as this instance knows.
     fn stall_message(&self) -> Option<String> {
         let reason = self.failover_tracker.stall_reason()?;
-        let witness = self.node.durable().configuration.as_ref()?.witness.as_ref();
+        let witness = self.node.persistent_state().configuration.as_ref()?.witness.as_ref();
         let error = self.witness.error().filter(|_| witness.is_some());
         Some(match error.or(self.witness.bucket_error()) {
             Some(error) => format!("{reason}; the witness is unavailable: {error}"),

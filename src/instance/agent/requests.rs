@@ -11,7 +11,7 @@ use tracing::{info, warn};
 use super::{Agent, voter_names};
 use crate::apiserver::store_view;
 use domicile_api::PrivacyDataStore;
-use domicile_failover::{Event, Local, Role};
+use domicile_failover::{Event, LocalState, Role};
 
 /// Delay before a request that had no effect is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -56,11 +56,11 @@ impl Agent {
     pub(super) fn process_requests(&mut self) -> Option<Event<String>> {
         let store = self.directory.store()?;
         if let Some(term) = store_view::accepted_loss_term(&store, &self.config.instance)
-            && self.node.durable().at().0 == term
+            && self.node.persistent_state().term_version().0 == term
             && matches!(self.node.role(), Role::Voter | Role::PreVoting { .. })
             && matches!(
-                self.node.local(),
-                Local::Standing { .. } | Local::Following { .. }
+                self.node.local_state(),
+                LocalState::Detached { .. } | LocalState::Following { .. }
             )
             && self
                 .requests
@@ -72,7 +72,7 @@ impl Agent {
                 "forcing a promotion: a user has accepted the loss of acknowledged commits"
             );
             self.requests.loss_accepted_at = Some(Instant::now());
-            return Some(Event::AcceptLoss);
+            return Some(Event::AcceptDataLoss);
         }
         self.next_switchover_event(&store)
     }
@@ -80,11 +80,11 @@ impl Agent {
     /// Returns the event for a switchover that the store requests, at most once per
     /// `RETRY_INTERVAL` for the same target and term.
     fn next_switchover_event(&mut self, store: &PrivacyDataStore) -> Option<Event<String>> {
-        let requested = self.node.serving().and(store_view::switchover_target(store));
+        let requested = self.node.serving_configuration().and(store_view::switchover_target(store));
         let waiting_for_slots = self
             .requests
             .is_waiting_for_slots(requested.as_deref(), Instant::now());
-        let configuration = self.node.serving()?;
+        let configuration = self.node.serving_configuration()?;
         let target = if store_view::is_leaving(store, &self.config.instance) {
             None
         } else {
@@ -113,7 +113,7 @@ impl Agent {
         };
         self.requests.last_switchover = Some((attempt.0, attempt.1, Instant::now()));
         info!(target, "starting the requested switchover");
-        Some(Event::HandOver(voter))
+        Some(Event::Switchover(voter))
     }
 }
 

@@ -84,7 +84,7 @@ impl Agent {
         Some(ActiveFreeze {
             request,
             until: now + u64::try_from(remaining.as_millis()).ok()?,
-            lease_until: lease.unwrap_or(now + self.directory.timing().lease),
+            lease_until: lease.unwrap_or(now + self.directory.timing().lease_duration),
             canceled: false,
             watchdog_armed: false,
             killed: false,
@@ -132,7 +132,7 @@ impl Agent {
         self.completed_freeze = Some(freeze.request);
         if freeze.killed {
             self.postgres.reset_session();
-            self.step(Event::Lost { wiped: false }).await;
+            self.step(Event::PostgresLost { wiped: false }).await;
         }
         for input in freeze.deferred_inputs {
             let event = self.on_input(input).await;

@@ -13,7 +13,7 @@ use anyhow::{Context as _, bail};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use domicile_failover::Durable;
+use domicile_failover::PersistentState;
 use domicile_shared::files;
 
 /// Size of each file, in bytes. A state with nine voters takes a few kilobytes, and a full era
@@ -33,7 +33,7 @@ pub struct StateFile {
 #[derive(Serialize, Deserialize)]
 struct StateRecord {
     seq: u64,
-    state: Durable<String>,
+    state: PersistentState<String>,
 }
 
 impl StateFile {
@@ -41,7 +41,7 @@ impl StateFile {
     ///
     /// Fails if a file is corrupt and neither holds a valid state, because continuing could break a
     /// promise.
-    pub fn open(dir: &Path) -> anyhow::Result<(Self, Option<Durable<String>>)> {
+    pub fn open(dir: &Path) -> anyhow::Result<(Self, Option<PersistentState<String>>)> {
         let mut newest: Option<StateRecord> = None;
         let mut torn = 0;
         for name in FILE_NAMES {
@@ -74,7 +74,7 @@ impl StateFile {
     }
 
     /// Deletes both files and recreates them with `state`.
-    pub(super) fn recreate(dir: &Path, state: &Durable<String>) -> anyhow::Result<()> {
+    pub(super) fn recreate(dir: &Path, state: &PersistentState<String>) -> anyhow::Result<()> {
         for name in FILE_NAMES {
             match std::fs::remove_file(dir.join(name)) {
                 Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e.into()),
@@ -85,7 +85,7 @@ impl StateFile {
     }
 
     /// Writes the state durably. If the write fails, the previous state remains intact.
-    pub fn write(&mut self, state: &Durable<String>) -> anyhow::Result<()> {
+    pub fn write(&mut self, state: &PersistentState<String>) -> anyhow::Result<()> {
         let seq = self.seq + 1;
         let body = serde_json::to_vec(&StateRecord {
             seq,
@@ -168,10 +168,10 @@ fn read_state_file(path: &Path) -> anyhow::Result<FileContent> {
 mod tests {
     use super::*;
 
-    fn state(promised: u64) -> Durable<String> {
-        Durable {
+    fn state(promised: u64) -> PersistentState<String> {
+        PersistentState {
             promised,
-            ..Durable::default()
+            ..PersistentState::default()
         }
     }
 
@@ -208,7 +208,7 @@ mod tests {
         std::fs::write(dir.path().join(FILE_NAMES[0]), text).unwrap();
         let (file, last) = StateFile::open(dir.path()).unwrap();
         let last = last.unwrap();
-        assert_eq!((file.seq, last.promised, last.at()), (7, 3001, (3000, 2)));
+        assert_eq!((file.seq, last.promised, last.term_version()), (7, 3001, (3000, 2)));
         assert!(last.rebuilding);
         assert_eq!(last.history.len(), 3_000);
     }

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use crate::replication::synchronous_rule;
-use domicile_failover::Rule;
+use domicile_failover::SyncQuorum;
 
 /// The quorum configuration that was last applied.
 pub(super) struct AppliedQuorum {
@@ -25,7 +25,7 @@ impl AppliedQuorum {
         }
     }
 
-    pub(super) fn record_enforced(&mut self, quorum: &Rule<String>) {
+    pub(super) fn record_enforced(&mut self, quorum: &SyncQuorum<String>) {
         *self = Self {
             standby_names: synchronous_rule::render(quorum),
             since: Instant::now(),

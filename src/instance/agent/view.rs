@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use crate::postgres::conninfo::Upstream;
 use crate::postgres::proc::ProcessId;
 use domicile_api::PrivacyDataStore;
-use domicile_failover::{Configuration, History, Wanted};
+use domicile_failover::{Configuration, EraHistory, DesiredMode};
 use domicile_shared::tls::Certificate;
 
 /// A message from the manager to the agent.
@@ -38,7 +38,7 @@ pub enum AgentInput {
     /// the first voter.
     Bootstrapped,
     /// A clone or rewind from a primary with this history has completed.
-    Rebuilt(History),
+    Rebuilt(EraHistory),
     /// This standby cannot continue to replicate with its current data directory.
     Stranded,
     /// Slot synchronization needs the WAL receiver to use its replication slot, which it does not.
@@ -56,7 +56,7 @@ pub struct AgentView {
     /// This instance's voter ID.
     pub me: String,
     /// The mode in which PostgreSQL must run.
-    pub desired_mode: Wanted<String>,
+    pub desired_mode: DesiredMode<String>,
     /// Whether this instance is the serving primary.
     pub serving: bool,
     /// The latest configuration that this instance has accepted.
@@ -64,7 +64,7 @@ pub struct AgentView {
     /// The configuration that the current primary reports in its heartbeats.
     pub primary_configuration: Option<Configuration<String>>,
     /// The eras of the local WAL.
-    pub history: History,
+    pub history: EraHistory,
     /// The instance name of the serving primary, if known.
     pub primary: Option<String>,
     /// The primary to clone or rewind from.
@@ -102,7 +102,7 @@ pub struct AgentView {
 pub struct UpstreamSource {
     pub upstream: Upstream,
     /// The eras of the primary's WAL.
-    pub history: History,
+    pub history: EraHistory,
     /// The last timeline that the primary has in common with the local data directory, if any.
     pub shared_timeline: Option<u32>,
 }

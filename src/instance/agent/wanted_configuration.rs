@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::voter_names;
 use crate::clusters::word::cluster_number;
 use domicile_api::{PrivacyDataStore, names};
-use domicile_failover::{Configuration, Durability, WantedConfiguration};
+use domicile_failover::{Configuration, Durability, DesiredConfiguration};
 
 /// Returns the desired voters and primary candidates: the instances that the operator lists, with
 /// the volume IDs that they report. The result excludes the witness.
@@ -16,10 +16,10 @@ pub(super) fn desired_configuration(
     current: Option<&Configuration<String>>,
     me: &str,
     durability: Durability,
-) -> WantedConfiguration<String> {
-    let mut desired = WantedConfiguration {
+) -> DesiredConfiguration<String> {
+    let mut desired = DesiredConfiguration {
         durability,
-        ..WantedConfiguration::default()
+        ..DesiredConfiguration::default()
     };
     for entry in store.status.iter().flat_map(|s| &s.instances) {
         let ids = match &entry.id {
@@ -90,7 +90,7 @@ fn voters_of_silent_clusters(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domicile_failover::Rule;
+    use domicile_failover::SyncQuorum;
     use serde_json::json;
 
     /// With incomplete reports, the voters of silent clusters must be kept. The former primary may
@@ -104,7 +104,7 @@ mod tests {
             primary: voters[0].clone(),
             voters: BTreeSet::from(voters.clone()),
             witness: None,
-            sync: Rule::default(),
+            sync: SyncQuorum::default(),
             durability: Durability::Required,
             may_be_primary: BTreeSet::from(voters.clone()),
         };

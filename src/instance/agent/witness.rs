@@ -24,7 +24,7 @@ use tracing::debug;
 use super::voter_names;
 use crate::apiserver::store_view::WitnessStorage;
 use domicile_api::names::WITNESS_KEY;
-use domicile_failover::{Message, Millis, Register, Term, Watch};
+use domicile_failover::{Message, Millis, WitnessState, Term, HeartbeatMonitor};
 use domicile_shared::clock::boottime_ms;
 
 /// Timeout for one read or write of the witness object.
@@ -117,7 +117,7 @@ impl WitnessClient {
             storage,
             shared: shared.clone(),
             events: events_tx,
-            watch: Watch::default(),
+            watch: HeartbeatMonitor::default(),
             observed_voter: None,
             last_progress: None,
             last_error: None,
@@ -165,7 +165,7 @@ struct WitnessWorker {
     storage: Arc<dyn WitnessStorage>,
     shared: Arc<SharedState>,
     events: mpsc::UnboundedSender<WitnessEvent>,
-    watch: Watch,
+    watch: HeartbeatMonitor,
     observed_voter: Option<Option<String>>,
     /// The witness's voter ID and progress after the last round, used to detect a rollback.
     last_progress: Option<(String, Progress)>,
@@ -176,9 +176,9 @@ struct WitnessWorker {
 /// ever decreases.
 type Progress = (Term, (Term, u64));
 
-fn progress(register: &Register<String>) -> Progress {
+fn progress(register: &WitnessState<String>) -> Progress {
     let accepted = register.configuration.as_ref();
-    (register.promised, accepted.map_or((0, 0), |c| c.at()))
+    (register.promised, accepted.map_or((0, 0), |c| c.term_version()))
 }
 
 impl WitnessWorker {
@@ -241,7 +241,7 @@ impl WitnessWorker {
     fn report_voter(&mut self, voter: Option<String>) {
         if self.observed_voter.as_ref() != Some(&voter) {
             // A different object is a different voter, so earlier observations no longer apply.
-            self.watch = Watch::default();
+            self.watch = HeartbeatMonitor::default();
         }
         self.observed_voter = Some(voter.clone());
         let _ = self.events.send(WitnessEvent::Observed(voter));
@@ -273,16 +273,16 @@ impl WitnessWorker {
                      witness replaces it"
                 );
             }
-            self.watch.note_beat(boottime_ms(), old.beat);
+            self.watch.observe(boottime_ms(), old.last_heartbeat);
             let context = self.shared.lock().1;
             let term = old.configuration.as_ref().map_or(0, |c| c.term);
-            let silent = self.watch.silent(read_started_at, context.detection) || context.dead_term == Some(term);
+            let silent = self.watch.is_silent(read_started_at, context.detection) || context.dead_term == Some(term);
             let mut new = old.clone();
             let responses: Vec<Message<String>> = pending
                 .messages
                 .iter()
                 .filter(|((to, _), _)| *to == voter)
-                .filter_map(|(_, message)| new.answer(silent, &self.me, message))
+                .filter_map(|(_, message)| new.handle_message(silent, &self.me, message))
                 .collect();
             if new != old {
                 let text = serde_json::to_string(&new)?;
@@ -322,12 +322,12 @@ async fn with_timeout<T>(
 
 /// Parses the witness's state. An empty object, or one that was restored with another object's
 /// state, is a voter that has promised nothing yet.
-fn parse_register(voter: &str, text: Option<&str>) -> anyhow::Result<Register<String>> {
-    let new = || Register::new(voter.to_owned());
+fn parse_register(voter: &str, text: Option<&str>) -> anyhow::Result<WitnessState<String>> {
+    let new = || WitnessState::new(voter.to_owned());
     let Some(text) = text.filter(|t| !t.is_empty()) else {
         return Ok(new());
     };
-    let register: Register<String> = serde_json::from_str(text).context(
+    let register: WitnessState<String> = serde_json::from_str(text).context(
         "failed to parse the votes in the witness object; delete the ConfigMap so that a new witness replaces it",
     )?;
     Ok(if register.me == voter {

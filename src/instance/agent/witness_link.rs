@@ -10,7 +10,7 @@ use tracing::info;
 use super::voter_names::is_in_bucket;
 use super::witness::{WitnessEvent, WitnessClient, WitnessContext};
 use crate::apiserver::store_view::WitnessStorage;
-use domicile_failover::{Configuration, Message, WantedConfiguration};
+use domicile_failover::{Configuration, Message, DesiredConfiguration};
 
 /// Interval at which the primary reads the witness while the object does not exist.
 const READ_INTERVAL_WHEN_MISSING: Duration = Duration::from_secs(1);
@@ -126,7 +126,7 @@ impl WitnessLink {
     /// only if its location matches `in_bucket`.
     pub(super) fn add_to_configuration(
         &mut self,
-        desired: &mut WantedConfiguration<String>,
+        desired: &mut DesiredConfiguration<String>,
         current: Option<&Configuration<String>>,
         in_bucket: bool,
     ) {

@@ -20,7 +20,7 @@ use domicile_backup::bucket::BackupBucket;
 use domicile_backup::extent::WalSummary;
 use domicile_backup::layout::{self, MANUAL_RESTORE_SCRIPT, LINEAGE_FILE, LineageMetadata, README_FILE};
 use domicile_backup::place::BackupSecret;
-use domicile_failover::History;
+use domicile_failover::EraHistory;
 
 /// Size limit for reading `line.json`.
 const MAX_METADATA_BYTES: usize = 64 << 10;
@@ -35,7 +35,7 @@ pub struct LocalWalHistory {
     /// The earlier timelines, each with the LSN at which it ended.
     pub ancestors: TimelineHistory,
     /// The terms in which the timelines were written, as far as they are known.
-    pub eras: History,
+    pub eras: EraHistory,
 }
 
 const WAL_IDENTITY_SQL: &str = "SELECT s.system_identifier::text, i.bytes_per_wal_segment::bigint, \
@@ -67,7 +67,7 @@ impl LocalWalHistory {
             },
             timeline,
             ancestors,
-            eras: History::new(),
+            eras: EraHistory::new(),
         })
     }
 

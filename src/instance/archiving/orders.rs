@@ -6,7 +6,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use domicile_failover::History;
+use domicile_failover::EraHistory;
 use domicile_shared::files;
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +19,7 @@ pub struct ArchiverDirective {
     pub term: u64,
     /// The term that wrote each part of the local WAL. Timeline IDs alone are ambiguous.
     #[serde(default)]
-    pub eras: History,
+    pub eras: EraHistory,
     /// The application's database.
     pub database: String,
     /// The role that owns the application's database.

@@ -107,7 +107,7 @@ fn to_remote_instance(entry: &InstanceStatus) -> InstanceElsewhere {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domicile_failover::{Durability, Rule};
+    use domicile_failover::{Durability, SyncQuorum};
     use serde_json::json;
 
     fn store(clusters: &[i32]) -> PrivacyDataStore {
@@ -131,7 +131,7 @@ mod tests {
             primary: primary.to_owned(),
             voters: BTreeSet::new(),
             witness: None,
-            sync: Rule::default(),
+            sync: SyncQuorum::default(),
             durability: Durability::Required,
             may_be_primary: BTreeSet::new(),
         }

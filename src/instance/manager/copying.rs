@@ -12,7 +12,7 @@ use crate::postgres::data_directory::VolumeContent;
 use crate::postgres::jobs::{self, CloneSource};
 use crate::postgres::volume::{self, RewindState, Volume};
 use crate::postgres::{rewind, settings};
-use domicile_failover::{History, Wanted};
+use domicile_failover::{EraHistory, DesiredMode};
 
 /// The name of the rewind job in metrics.
 pub(super) const REWIND_JOB: &str = "rewind";
@@ -20,7 +20,7 @@ pub(super) const REWIND_JOB: &str = "rewind";
 /// Progress of rebuilding the data directory.
 pub(super) struct RebuildState {
     /// The history of the source, while a clone or rewind is running.
-    pub(super) source_history: Option<History>,
+    pub(super) source_history: Option<EraHistory>,
     /// The rebuild has finished, but the agent has not processed that yet.
     pub(super) finished: bool,
     /// The data directory was rewound, and does not count toward the quorum yet.
@@ -48,7 +48,7 @@ impl RebuildState {
     }
 
     /// Records that a job succeeded. Returns the source's history if the job was a clone or rewind.
-    pub(super) fn finish(&mut self) -> Option<History> {
+    pub(super) fn finish(&mut self) -> Option<EraHistory> {
         let history = self.source_history.take()?;
         self.finished = true;
         self.rewind_failed = false;
@@ -142,7 +142,7 @@ impl Manager {
     /// starts a new one.
     pub(super) fn clear_finished_rebuild(&mut self) {
         let view = self.channels.agent.view.borrow();
-        if !matches!(view.desired_mode, Wanted::Copy(_) | Wanted::CopyOfAnyone) {
+        if !matches!(view.desired_mode, DesiredMode::RebuildFrom(_) | DesiredMode::RebuildFromAnyPrimary) {
             self.clone_state.finished = false;
         }
     }

@@ -17,7 +17,7 @@ use crate::postgres::settings;
 use crate::postgres::vitals::{LogicalSlot, ServerStatus};
 use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::{InstanceRole, InstanceStatus};
-use domicile_failover::Rule;
+use domicile_failover::SyncQuorum;
 
 /// The usable logical slots of one instance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -233,7 +233,7 @@ impl Manager {
 /// flushed is on every later primary, so the list is safe if it has that many members. It has all standbys that stream, including those
 /// about to join the quorum. If too few members stream, it has the absent members too: consumers then wait, as commits do.
 fn select_standby_slots(
-    quorum: &Rule<String>,
+    quorum: &SyncQuorum<String>,
     server_status: &ServerStatus,
     mut existing: BTreeSet<String>,
 ) -> BTreeSet<String> {
@@ -279,7 +279,7 @@ mod tests {
             ..ServerStatus::default()
         };
         let members = members.iter().map(|name| (*name).to_owned()).collect();
-        let selected = select_standby_slots(&Rule { members, acks }, &server_status, existing.into());
+        let selected = select_standby_slots(&SyncQuorum { members, acks }, &server_status, existing.into());
         Vec::from_iter(selected).join(",")
     }
 

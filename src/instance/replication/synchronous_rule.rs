@@ -10,7 +10,7 @@ use std::path::Path;
 
 use crate::postgres::settings;
 use domicile_api::names;
-use domicile_failover::{Configuration, Rule};
+use domicile_failover::{Configuration, SyncQuorum};
 use domicile_shared::files;
 
 /// The file that sets `synchronous_standby_names`, next to `postgresql.conf`.
@@ -21,7 +21,7 @@ pub const UNSATISFIABLE_QUORUM: &str = "ANY 1 (\"-\")";
 
 /// Renders a quorum as a value of `synchronous_standby_names`.
 #[must_use]
-pub fn render(quorum: &Rule<String>) -> String {
+pub fn render(quorum: &SyncQuorum<String>) -> String {
     if quorum.acks == 0 {
         return String::new();
     }
@@ -80,7 +80,7 @@ pub fn is_durable<T>(
     applied: bool,
     streaming: &BTreeMap<String, T>,
 ) -> bool {
-    let required_acks = (configuration.copies().count() / 2).max(1);
+    let required_acks = (configuration.data_voters().count() / 2).max(1);
     let streaming_members = configuration
         .sync
         .members
@@ -94,8 +94,8 @@ pub fn is_durable<T>(
 mod tests {
     use super::*;
 
-    fn quorum(members: &[&str], acks: usize) -> Rule<String> {
-        Rule {
+    fn quorum(members: &[&str], acks: usize) -> SyncQuorum<String> {
+        SyncQuorum {
             members: members.iter().map(|m| (*m).to_owned()).collect(),
             acks,
         }

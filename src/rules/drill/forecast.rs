@@ -29,7 +29,7 @@ pub fn forecast(store: &PrivacyDataStore, fault: &DrillFault) -> Result<String, 
         return Err(format!("store {name} has no primary yet"));
     };
     let primary = instance_of(&agreed.primary);
-    if agreed.copies().count() < 2 {
+    if agreed.data_voters().count() < 2 {
         return Err(format!(
             "failover is not possible because {primary} is the only instance: add an instance to spec.placement"
         ));
@@ -43,7 +43,7 @@ pub fn forecast(store: &PrivacyDataStore, fault: &DrillFault) -> Result<String, 
     if fault.kind == FaultKind::HandOver {
         return Ok(takes_over);
     }
-    let dead = agreed.copies().filter(|v| is_of(v, &hit));
+    let dead = agreed.data_voters().filter(|v| is_of(v, &hit));
     let dead: BTreeSet<Voter> = dead.cloned().collect();
     match what_if(&agreed, &alive(store, &agreed), &dead) {
         Forecast::Elects(_, Commits::GoOn) | Forecast::Stays(Commits::GoOn) => Ok(takes_over),
@@ -101,7 +101,7 @@ fn successors(
     let home = region(instance_of(&agreed.primary));
     let alive = alive(store, agreed);
     let mut heirs: Vec<&Voter> = agreed
-        .copies()
+        .data_voters()
         .filter(|v| !is_of(v, hit) && alive.contains(*v))
         .filter(|v| agreed.may_be_primary.contains(*v))
         .filter(|v| entry(instance_of(v)).is_none_or(|e| e.leaving != Some(true)))

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use anyhow::ensure;
 use domicile::api::names::WITNESS_KEY;
-use domicile::failover::Register;
+use domicile::failover::WitnessState;
 use domicile::instance::apiserver::store_view::WitnessStorage;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -51,7 +51,7 @@ impl Witness {
         (state.reads, state.writes)
     }
 
-    pub fn register(&self) -> Option<Register<String>> {
+    pub fn register(&self) -> Option<WitnessState<String>> {
         let state = self.0.lock().unwrap();
         let text = state.object.as_ref()?.data.as_ref()?.get(WITNESS_KEY)?;
         Some(serde_json::from_str(text).unwrap())

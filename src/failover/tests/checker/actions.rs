@@ -3,72 +3,72 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::scenario::Scenario;
-use super::state::{Action, Packet, Rec, State, WITNESS};
-use crate::{Event, Message, Role, Streaming, Term};
+use super::state::{Action, Packet, WalRecord, State, WITNESS};
+use crate::{Event, Message, Role, StandbyProgress, Term};
 
 /// Collects the actions that are enabled in `state`.
-pub(super) fn possible(s: &State, actions: &mut Vec<Action>) {
-    if s.failure.is_some() {
+pub(super) fn enabled_actions(state: &State, actions: &mut Vec<Action>) {
+    if state.failure.is_some() {
         return;
     }
-    for (id, i) in &s.instances {
+    for (id, instance) in &state.instances {
         let id = *id;
-        if s.left.elections > 0
-            && i.node.role == Role::Voter
-            && i.node.eligible()
-            && i.node.cut_reason.is_none()
+        if state.budget.elections > 0
+            && instance.node.role == Role::Voter
+            && instance.node.can_run_for_election()
+            && instance.node.detach_reason.is_none()
         {
             actions.push(Action::Elect(id));
         }
-        if matches!(&i.node.role, Role::Electing(e) if i.cuts == 0 && e.votes.len() > 1) {
+        if matches!(&instance.node.role, Role::Electing(e) if instance.pending_detaches == 0 && e.votes.len() > 1) {
             actions.push(Action::Tick(id));
         }
-        if i.cuts > 0 {
-            actions.push(Action::CutDone(id));
+        if instance.pending_detaches > 0 {
+            actions.push(Action::DetachDone(id));
         }
-        if !i.enforcing.is_empty() {
+        if !instance.enforcing.is_empty() {
             actions.push(Action::EnforceDone(id));
         }
-        if i.promoting.is_some() {
+        if instance.promoting.is_some() {
             actions.push(Action::PromoteDone(id));
         }
-        if i.copying.is_some() {
-            actions.push(Action::Copied(id));
+        if instance.rebuilding_from.is_some() {
+            actions.push(Action::RebuildDone(id));
         }
-        if i.leads.is_some() && s.left.writes > 0 && matches!(i.node.role, Role::Primary(_)) {
+        if instance.primary.is_some() && state.budget.writes > 0 && matches!(instance.node.role, Role::Primary(_)) {
             actions.push(Action::Write(id));
         }
-        if let Some(up) = i.upstream.and_then(|u| s.instances.get(&u))
-            && up.wal.len() > i.wal.len()
-            && up.wal.starts_with(&i.wal)
+        if let Some(upstream) = instance.upstream.and_then(|u| state.instances.get(&u))
+            && upstream.wal.len() > instance.wal.len()
+            && upstream.wal.starts_with(&instance.wal)
         {
             actions.push(Action::Receive(id));
         }
-        if s.left.polls > 0 && i.leads.is_some() && matches!(i.node.role, Role::Primary(_)) {
+        if state.budget.polls > 0 && instance.primary.is_some() && matches!(instance.node.role, Role::Primary(_)) {
             actions.push(Action::Poll(id));
         }
-        if s.left.crashes > 0 {
+        if state.budget.crashes > 0 {
             actions.push(Action::Crash(id));
         }
-        if s.left.wipes > 0 && i.leads.is_none() && i.promoting.is_none() && i.whole {
+        if state.budget.wipes > 0 && instance.primary.is_none() && instance.promoting.is_none() && instance.has_data {
             actions.push(Action::Wipe(id));
         }
-        if s.left.wishes > 0 && matches!(i.node.role, Role::Primary(_)) {
-            actions.push(Action::Wish(id));
+        if state.budget.spec_changes > 0 && matches!(instance.node.role, Role::Primary(_)) {
+            actions.push(Action::ChangeSpec(id));
         }
     }
-    for ((to, from, message), arrived) in &s.network {
-        if *arrived && s.left.repeats == 0 {
+    for ((to, from, message), delivered) in &state.network {
+        if *delivered && state.budget.duplicates == 0 {
             continue;
         }
         actions.push(Action::Deliver(*to, *from, message.clone()));
     }
-    for (to, from, upto) in &s.acks {
-        actions.push(Action::Acknowledge(*to, *from, *upto));
+    for (to, from, flushed) in &state.acks {
+        actions.push(Action::Acknowledge(*to, *from, *flushed));
     }
 }
 
-fn eras(wal: &[Rec]) -> Vec<Term> {
+fn era_terms(wal: &[WalRecord]) -> Vec<Term> {
     let mut terms: Vec<Term> = wal.iter().map(|(t, _)| *t).collect();
     terms.dedup();
     terms
@@ -76,103 +76,103 @@ fn eras(wal: &[Rec]) -> Vec<Term> {
 
 impl Scenario {
     /// Returns the state after `action`, or `None` if the action changes nothing.
-    pub(super) fn perform(&self, s: &State, action: Action) -> Option<State> {
-        let mut next = s.clone();
+    pub(super) fn apply(&self, state: &State, action: Action) -> Option<State> {
+        let mut next = state.clone();
         match action {
             Action::Elect(id) => {
-                next.left.elections -= 1;
-                let i = next.instances.get_mut(&id)?;
-                let term = i.node.highest_term.max(i.node.durable.promised) + 1;
-                i.node.elect(0, term);
-                let effects = std::mem::take(&mut i.node.effects);
+                next.budget.elections -= 1;
+                let instance = next.instances.get_mut(&id)?;
+                let term = instance.node.highest_term.max(instance.node.persistent.promised) + 1;
+                instance.node.run_for_election(0, term);
+                let effects = std::mem::take(&mut instance.node.effects);
                 next.execute(id, effects);
             }
             Action::Tick(id) => next.step(id, Event::Tick),
             Action::Deliver(to, from, packet) => {
-                let arrived = next.network.get_mut(&(to, from, packet.clone()))?;
-                if *arrived {
-                    next.left.repeats -= 1;
+                let delivered = next.network.get_mut(&(to, from, packet.clone()))?;
+                if *delivered {
+                    next.budget.duplicates -= 1;
                 }
                 // Heartbeats can be redelivered without using the budget, because the primary keeps
                 // sending them.
-                *arrived = !matches!(*packet.1, Message::Heartbeat { .. });
+                *delivered = !matches!(*packet.1, Message::Heartbeat { .. });
                 let message = (*packet.1).clone();
                 if to == WITNESS {
-                    let register = next.witness.as_mut()?;
-                    let answer = register.answer(true, &from, &message)?;
+                    let witness = next.witness.as_mut()?;
+                    let response = witness.handle_message(true, &from, &message)?;
                     next.network
-                        .entry((from, WITNESS, Packet::new(answer)))
+                        .entry((from, WITNESS, Packet::new(response)))
                         .or_insert(false);
                 } else {
                     next.step(to, Event::Message { from, message });
                 }
             }
-            Action::CutDone(id) => next.cut_done(id),
+            Action::DetachDone(id) => next.finish_detach(id),
             Action::EnforceDone(id) => {
-                let i = next.instances.get_mut(&id)?;
-                let rule = i.enforcing.remove(0);
-                let position = i.wal.len() as u64;
-                let rules = next.rules.get_mut(&id)?;
-                let at = rules.iter().position(|r| *r == rule)?;
-                rules.drain(..at);
-                if rules.len() == 1 {
-                    next.step(id, Event::Enforced { rule, position });
+                let instance = next.instances.get_mut(&id)?;
+                let quorum = instance.enforcing.remove(0);
+                let position = instance.wal.len() as u64;
+                let quorums = next.quorums.get_mut(&id)?;
+                let at = quorums.iter().position(|r| *r == quorum)?;
+                quorums.drain(..at);
+                if quorums.len() == 1 {
+                    next.step(id, Event::QuorumEnforced { quorum, position });
                 }
             }
-            Action::PromoteDone(id) => next.promote_done(id),
-            Action::Copied(id) => {
-                let (from, history) = next.instances.get_mut(&id)?.copying.take()?;
+            Action::PromoteDone(id) => next.finish_promotion(id),
+            Action::RebuildDone(id) => {
+                let (from, history) = next.instances.get_mut(&id)?.rebuilding_from.take()?;
                 let source = next.instances.get(&from)?.clone();
-                source.leads.as_ref()?;
-                let i = next.instances.get_mut(&id)?;
-                i.wal = source.wal;
-                i.whole = true;
-                let end = i.wal.len() as u64;
+                source.primary.as_ref()?;
+                let instance = next.instances.get_mut(&id)?;
+                instance.wal = source.wal;
+                instance.has_data = true;
+                let end = instance.wal.len() as u64;
                 next.step(id, Event::Rebuilt { history });
-                next.step(id, Event::Standby { end });
+                next.step(id, Event::StandbyStarted { end });
             }
             Action::Write(id) => {
-                let number = 10 - next.left.writes;
-                next.left.writes -= 1;
-                let i = next.instances.get_mut(&id)?;
-                let term = i.leads.as_ref()?.term;
-                i.wal.push((term, number));
-                next.release(id);
+                let number = 10 - next.budget.writes;
+                next.budget.writes -= 1;
+                let instance = next.instances.get_mut(&id)?;
+                let term = instance.primary.as_ref()?.term;
+                instance.wal.push((term, number));
+                next.acknowledge_commits(id);
             }
             Action::Receive(id) => {
                 let upstream = next.instances.get(&id)?.upstream?;
                 let wal = next.instances.get(&upstream)?.wal.clone();
-                let i = next.instances.get_mut(&id)?;
-                let rec = *wal.get(i.wal.len())?;
-                i.wal.push(rec);
-                let upto = i.wal.len();
-                next.acks.insert((upstream, id, upto));
+                let instance = next.instances.get_mut(&id)?;
+                let record = *wal.get(instance.wal.len())?;
+                instance.wal.push(record);
+                let flushed = instance.wal.len();
+                next.acks.insert((upstream, id, flushed));
                 next.step(
                     id,
-                    Event::Received {
+                    Event::WalReceived {
                         from: upstream,
-                        end: upto as u64,
+                        end: flushed as u64,
                     },
                 );
             }
-            Action::Acknowledge(to, from, upto) => {
-                next.acks.remove(&(to, from, upto));
-                let lead = next.instances.get_mut(&to)?.leads.as_mut()?;
-                let at = lead.flushed.entry(from).or_default();
-                *at = upto.max(*at);
-                next.release(to);
+            Action::Acknowledge(to, from, flushed) => {
+                next.acks.remove(&(to, from, flushed));
+                let primary = next.instances.get_mut(&to)?.primary.as_mut()?;
+                let at = primary.flushed.entry(from).or_default();
+                *at = flushed.max(*at);
+                next.acknowledge_commits(to);
             }
             Action::Poll(id) => {
-                next.left.polls -= 1;
+                next.budget.polls -= 1;
                 let mut streaming = BTreeMap::new();
-                let terms = eras(&next.instances.get(&id)?.wal);
-                let mut informed = BTreeSet::new();
-                for (other, o) in &next.instances {
-                    if o.upstream == Some(id) {
-                        let known = next
+                let terms = era_terms(&next.instances.get(&id)?.wal);
+                let mut era_acked_by = BTreeSet::new();
+                for (other, standby) in &next.instances {
+                    if standby.upstream == Some(id) {
+                        let known_flushed = next
                             .instances
                             .get(&id)?
-                            .leads
+                            .primary
                             .as_ref()?
                             .flushed
                             .get(other)
@@ -180,67 +180,67 @@ impl Scenario {
                             .unwrap_or(0);
                         streaming.insert(
                             *other,
-                            Streaming {
-                                flushed: known as u64,
-                                since: 0,
+                            StandbyProgress {
+                                flush_lsn: known_flushed as u64,
+                                streaming_for: 0,
                             },
                         );
-                        if o.disk
+                        if standby.disk
                             .history
                             .iter()
                             .map(|e| e.term)
                             .eq(terms.iter().copied())
                         {
-                            informed.insert(*other);
+                            era_acked_by.insert(*other);
                         }
                     }
                 }
-                let i = next.instances.get_mut(&id)?;
-                let position = i.wal.len() as u64;
-                if let Role::Primary(primary) = &mut i.node.role {
-                    primary.informed.extend(informed);
+                let instance = next.instances.get_mut(&id)?;
+                let position = instance.wal.len() as u64;
+                if let Role::Primary(primary) = &mut instance.node.role {
+                    primary.era_acked_by.extend(era_acked_by);
                 }
                 next.step(
                     id,
-                    Event::Standbys {
+                    Event::ReplicationStatus {
                         position,
                         streaming,
                     },
                 );
             }
             Action::Crash(id) => {
-                next.left.crashes -= 1;
-                let i = next.instances.get_mut(&id)?;
-                i.node = self.node(id, &i.disk);
-                i.upstream = None;
-                i.cuts = 0;
-                i.enforcing.clear();
-                i.promoting = None;
-                i.leads = None;
-                i.copying = None;
-                let (whole, end) = (i.whole, i.wal.len() as u64);
-                next.rules.remove(&id);
-                let event = if whole {
-                    Event::Standby { end }
+                next.budget.crashes -= 1;
+                let instance = next.instances.get_mut(&id)?;
+                instance.node = self.node(id, &instance.disk);
+                instance.upstream = None;
+                instance.pending_detaches = 0;
+                instance.enforcing.clear();
+                instance.promoting = None;
+                instance.primary = None;
+                instance.rebuilding_from = None;
+                let (has_data, end) = (instance.has_data, instance.wal.len() as u64);
+                next.quorums.remove(&id);
+                let event = if has_data {
+                    Event::StandbyStarted { end }
                 } else {
-                    Event::Lost { wiped: true }
+                    Event::PostgresLost { wiped: true }
                 };
                 next.step(id, event);
             }
             Action::Wipe(id) => {
-                next.left.wipes -= 1;
-                let i = next.instances.get_mut(&id)?;
-                i.wal.clear();
-                i.whole = false;
-                i.upstream = None;
-                i.copying = None;
-                next.step(id, Event::Lost { wiped: true });
+                next.budget.wipes -= 1;
+                let instance = next.instances.get_mut(&id)?;
+                instance.wal.clear();
+                instance.has_data = false;
+                instance.upstream = None;
+                instance.rebuilding_from = None;
+                next.step(id, Event::PostgresLost { wiped: true });
             }
-            Action::Wish(id) => {
-                next.left.wishes -= 1;
-                next.step(id, Event::Wish(self.wish.clone()?));
+            Action::ChangeSpec(id) => {
+                next.budget.spec_changes -= 1;
+                next.step(id, Event::SpecChanged(self.desired.clone()?));
             }
         }
-        (next != *s).then_some(next)
+        (next != *state).then_some(next)
     }
 }

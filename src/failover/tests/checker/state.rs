@@ -3,82 +3,82 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::{Configuration, Durable, Effect, Event, History, Message, Node, Register, Rule, Term};
+use crate::{Configuration, PersistentState, Effect, Event, EraHistory, Message, Node, WitnessState, SyncQuorum, Term};
 
-pub(super) type V = u8;
-pub(super) const WITNESS: V = 9;
+pub(super) type ModelId = u8;
+pub(super) const WITNESS: ModelId = 9;
 /// The reachability property that shows that the safety properties do not hold vacuously.
-pub(super) const ANOTHER: &str = "a later primary acknowledges a commit";
+pub(super) const LATER_PRIMARY_COMMITS: &str = "a later primary acknowledges a commit";
 
 /// A WAL record: the term that wrote it, and a unique number.
-pub(super) type Rec = (Term, u8);
+pub(super) type WalRecord = (Term, u8);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Instance {
-    pub(super) node: Node<V>,
-    pub(super) disk: Durable<V>,
-    pub(super) wal: Vec<Rec>,
-    pub(super) upstream: Option<V>,
-    pub(super) cuts: u8,
-    pub(super) enforcing: Vec<Rule<V>>,
-    pub(super) promoting: Option<Configuration<V>>,
-    pub(super) leads: Option<Lead>,
-    pub(super) copying: Option<(V, History)>,
+    pub(super) node: Node<ModelId>,
+    pub(super) disk: PersistentState<ModelId>,
+    pub(super) wal: Vec<WalRecord>,
+    pub(super) upstream: Option<ModelId>,
+    pub(super) pending_detaches: u8,
+    pub(super) enforcing: Vec<SyncQuorum<ModelId>>,
+    pub(super) promoting: Option<Configuration<ModelId>>,
+    pub(super) primary: Option<ModelPrimary>,
+    pub(super) rebuilding_from: Option<(ModelId, EraHistory)>,
     /// Whether the instance has a data directory from which PostgreSQL can start.
-    pub(super) whole: bool,
+    pub(super) has_data: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Lead {
+pub(super) struct ModelPrimary {
     pub(super) term: Term,
-    pub(super) flushed: BTreeMap<V, usize>,
+    pub(super) flushed: BTreeMap<ModelId, usize>,
     pub(super) acknowledged: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Failure {
-    Lost,
+pub(super) enum Violation {
+    CommitLost,
     TwoConfigurations,
     TwoPrimaries,
     NotPermitted,
-    Unruled,
+    QuorumNotEnforced,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct State {
-    pub(super) instances: BTreeMap<V, Instance>,
+    pub(super) instances: BTreeMap<ModelId, Instance>,
     /// The quorums that each instance may still use, starting with the one that is enforced.
-    pub(super) rules: BTreeMap<V, Vec<Rule<V>>>,
-    pub(super) witness: Option<Register<V>>,
+    pub(super) quorums: BTreeMap<ModelId, Vec<SyncQuorum<ModelId>>>,
+    pub(super) witness: Option<WitnessState<ModelId>>,
     /// Every message that was sent, and whether it has been delivered.
-    pub(super) network: BTreeMap<(V, V, Packet), bool>,
+    pub(super) network: BTreeMap<(ModelId, ModelId, Packet), bool>,
     /// Standby confirmations in flight: recipient, sender and flush position.
-    pub(super) acks: BTreeSet<(V, V, usize)>,
-    pub(super) acknowledged: BTreeSet<(Term, usize, Rec)>,
-    pub(super) promoted: BTreeMap<Term, (V, Vec<Rec>)>,
-    pub(super) configurations: BTreeMap<(Term, u64), Configuration<V>>,
-    pub(super) left: Left,
-    pub(super) failure: Option<Failure>,
+    pub(super) acks: BTreeSet<(ModelId, ModelId, usize)>,
+    pub(super) acknowledged: BTreeSet<(Term, usize, WalRecord)>,
+    pub(super) promoted: BTreeMap<Term, (ModelId, Vec<WalRecord>)>,
+    pub(super) configurations: BTreeMap<(Term, u64), Configuration<ModelId>>,
+    pub(super) budget: Budget,
+    pub(super) failure: Option<Violation>,
 }
 
 /// How many more times each kind of action may occur.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Left {
+pub(super) struct Budget {
     pub(super) elections: u8,
     pub(super) writes: u8,
     pub(super) crashes: u8,
     pub(super) wipes: u8,
     pub(super) polls: u8,
-    pub(super) wishes: u8,
-    pub(super) repeats: u8,
+    pub(super) spec_changes: u8,
+    pub(super) duplicates: u8,
 }
 
 /// A message that is ordered by its hash. Any total order would do.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Packet(u64, pub(super) Arc<Message<V>>);
+pub(super) struct Packet(u64, pub(super) Arc<Message<ModelId>>);
 
 impl Packet {
-    pub(super) fn new(message: Message<V>) -> Self {
+    pub(super) fn new(message: Message<ModelId>) -> Self {
         use std::hash::{DefaultHasher, Hash, Hasher};
         let mut hasher = DefaultHasher::new();
         message.hash(&mut hasher);
@@ -100,28 +100,28 @@ impl Ord for Packet {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Action {
-    Elect(V),
-    Tick(V),
-    Deliver(V, V, Packet),
-    CutDone(V),
-    EnforceDone(V),
-    PromoteDone(V),
-    Copied(V),
-    Write(V),
-    Receive(V),
-    Acknowledge(V, V, usize),
-    Poll(V),
-    Crash(V),
-    Wipe(V),
-    Wish(V),
+    Elect(ModelId),
+    Tick(ModelId),
+    Deliver(ModelId, ModelId, Packet),
+    DetachDone(ModelId),
+    EnforceDone(ModelId),
+    PromoteDone(ModelId),
+    RebuildDone(ModelId),
+    Write(ModelId),
+    Receive(ModelId),
+    Acknowledge(ModelId, ModelId, usize),
+    Poll(ModelId),
+    Crash(ModelId),
+    Wipe(ModelId),
+    ChangeSpec(ModelId),
 }
 
 impl State {
-    pub(super) fn fail(&mut self, failure: Failure) {
+    pub(super) fn fail(&mut self, failure: Violation) {
         self.failure.get_or_insert(failure);
     }
 
-    pub(super) fn step(&mut self, id: V, event: Event<V>) {
+    pub(super) fn step(&mut self, id: ModelId, event: Event<ModelId>) {
         let Some(instance) = self.instances.get_mut(&id) else {
             return;
         };
@@ -129,45 +129,45 @@ impl State {
         self.execute(id, effects);
     }
 
-    pub(super) fn execute(&mut self, id: V, effects: Vec<Effect<V>>) {
+    pub(super) fn execute(&mut self, id: ModelId, effects: Vec<Effect<ModelId>>) {
         for effect in effects {
-            let Some(i) = self.instances.get_mut(&id) else {
+            let Some(instance) = self.instances.get_mut(&id) else {
                 return;
             };
             match effect {
-                Effect::Persist(durable) => {
-                    if let Some(c) = durable.configuration.clone() {
-                        self.know(&c);
+                Effect::Persist(persistent) => {
+                    if let Some(config) = persistent.configuration.clone() {
+                        self.check_configuration(&config);
                     }
-                    if let Some(i) = self.instances.get_mut(&id) {
-                        i.disk = durable;
+                    if let Some(instance) = self.instances.get_mut(&id) {
+                        instance.disk = persistent;
                     }
                 }
                 Effect::Send(to, message) => {
                     if let Message::Accept { configuration, .. } = &message {
-                        self.know(&configuration.clone());
+                        self.check_configuration(&configuration.clone());
                     }
-                    if !self.silent(id, to, &message) {
+                    if !self.should_drop(id, to, &message) {
                         self.network
                             .entry((to, id, Packet::new(message)))
                             .or_insert(false);
                     }
                 }
-                Effect::Cut => i.cuts += 1,
-                Effect::Follow(upstream) => i.upstream = Some(upstream),
+                Effect::Detach => instance.pending_detaches += 1,
+                Effect::Follow(upstream) => instance.upstream = Some(upstream),
                 Effect::Rebuild { from, history } => {
-                    i.upstream = None;
-                    i.copying = Some((from, history));
+                    instance.upstream = None;
+                    instance.rebuilding_from = Some((from, history));
                     // An interrupted rewind leaves a data directory that starts but lacks some of
                     // its WAL.
-                    i.wal.truncate(1);
+                    instance.wal.truncate(1);
                 }
-                Effect::Enforce(rule) => {
-                    i.enforcing.push(rule.clone());
-                    self.rules.entry(id).or_default().push(rule);
+                Effect::EnforceQuorum(quorum) => {
+                    instance.enforcing.push(quorum.clone());
+                    self.quorums.entry(id).or_default().push(quorum);
                 }
-                Effect::Promote => i.promoting = i.disk.configuration.clone(),
-                Effect::StopCleanly | Effect::Serve { .. } | Effect::Tell(_) => {}
+                Effect::Promote => instance.promoting = instance.disk.configuration.clone(),
+                Effect::StopCleanly | Effect::ExtendLease { .. } | Effect::Report(_) => {}
             }
         }
     }
@@ -175,150 +175,150 @@ impl State {
     /// Returns whether the model drops a message because it is irrelevant without time. A new
     /// primary's first heartbeat to each instance is kept. Without it, no standby would follow, and
     /// the loss of that primary's commits could not be tested.
-    pub(super) fn silent(&self, from: V, to: V, message: &Message<V>) -> bool {
-        let serving = |m: &Message<V>| match m {
+    pub(super) fn should_drop(&self, from: ModelId, to: ModelId, message: &Message<ModelId>) -> bool {
+        let serving_term = |m: &Message<ModelId>| match m {
             Message::Heartbeat {
-                configuration: c,
+                configuration: config,
                 history,
                 ..
             } => history
                 .last()
-                .filter(|era| c.term > 1 && era.term == c.term && era.timeline > 0)
+                .filter(|era| config.term > 1 && era.term == config.term && era.timeline > 0)
                 .map(|era| era.term),
             _ => None,
         };
         match message {
-            Message::Heard { .. } | Message::Refused { .. } => true,
+            Message::HeartbeatAck { .. } | Message::Rejected { .. } => true,
             Message::Heartbeat { .. } => {
-                let term = serving(message);
+                let term = serving_term(message);
                 let mut sent = self.network.keys();
                 to == WITNESS
                     || term.is_none()
-                    || sent.any(|(t, f, p)| (*t, *f) == (to, from) && serving(&p.1) == term)
+                    || sent.any(|(t, f, p)| (*t, *f) == (to, from) && serving_term(&p.1) == term)
             }
             _ => false,
         }
     }
 
-    pub(super) fn know(&mut self, c: &Configuration<V>) {
-        let known = self
+    pub(super) fn check_configuration(&mut self, config: &Configuration<ModelId>) {
+        let recorded = self
             .configurations
-            .entry(c.at())
-            .or_insert_with(|| c.clone());
-        let two = known != c
+            .entry(config.term_version())
+            .or_insert_with(|| config.clone());
+        let conflicts = recorded != config
             || self
                 .configurations
-                .range((c.term, 0)..(c.term + 1, 0))
-                .any(|(_, o)| o.primary != c.primary);
-        if two {
-            self.fail(Failure::TwoConfigurations);
+                .range((config.term, 0)..(config.term + 1, 0))
+                .any(|(_, o)| o.primary != config.primary);
+        if conflicts {
+            self.fail(Violation::TwoConfigurations);
         }
     }
 
-    pub(super) fn cut_done(&mut self, id: V) {
-        let Some(i) = self.instances.get_mut(&id) else {
+    pub(super) fn finish_detach(&mut self, id: ModelId) {
+        let Some(instance) = self.instances.get_mut(&id) else {
             return;
         };
-        i.cuts -= 1;
-        i.upstream = None;
-        let led = i.leads.take().is_some() || i.promoting.take().is_some();
-        if led {
-            i.enforcing.clear();
-            self.rules.remove(&id);
+        instance.pending_detaches -= 1;
+        instance.upstream = None;
+        let was_primary = instance.primary.take().is_some() || instance.promoting.take().is_some();
+        if was_primary {
+            instance.enforcing.clear();
+            self.quorums.remove(&id);
         }
-        let Some(i) = self.instances.get(&id) else {
+        let Some(instance) = self.instances.get(&id) else {
             return;
         };
-        let end = i.wal.len() as u64;
-        let known = !led && i.copying.is_none() && i.whole;
+        let end = instance.wal.len() as u64;
+        let end_known = !was_primary && instance.rebuilding_from.is_none() && instance.has_data;
         self.step(
             id,
-            Event::Cut {
-                end: known.then_some(end),
+            Event::Detached {
+                end: end_known.then_some(end),
             },
         );
-        if led {
+        if was_primary {
             // PostgreSQL restarts as a standby.
-            self.step(id, Event::Standby { end });
+            self.step(id, Event::StandbyStarted { end });
         }
     }
 
-    pub(super) fn promote_done(&mut self, id: V) {
-        let Some(i) = self.instances.get_mut(&id) else {
+    pub(super) fn finish_promotion(&mut self, id: ModelId) {
+        let Some(instance) = self.instances.get_mut(&id) else {
             return;
         };
-        let Some(c) = i.promoting.take() else { return };
-        let start = i.wal.len() as u64;
-        i.leads = Some(Lead {
-            term: c.term,
+        let Some(config) = instance.promoting.take() else { return };
+        let start = instance.wal.len() as u64;
+        instance.primary = Some(ModelPrimary {
+            term: config.term,
             flushed: BTreeMap::new(),
-            acknowledged: i.wal.len() + 1,
+            acknowledged: instance.wal.len() + 1,
         });
-        let before = i.wal.clone();
-        i.wal.push((c.term, 0));
-        if self.rules.get(&id).is_none_or(|r| *r != [c.sync.clone()]) {
-            self.fail(Failure::Unruled);
+        let wal_at_promotion = instance.wal.clone();
+        instance.wal.push((config.term, 0));
+        if self.quorums.get(&id).is_none_or(|r| *r != [config.sync.clone()]) {
+            self.fail(Violation::QuorumNotEnforced);
         }
-        if !c.may_be_primary.contains(&id) {
-            self.fail(Failure::NotPermitted);
+        if !config.may_be_primary.contains(&id) {
+            self.fail(Violation::NotPermitted);
         }
         let lost = self
             .acknowledged
             .iter()
-            .any(|(term, at, rec)| *term < c.term && before.get(*at) != Some(rec));
+            .any(|(term, index, record)| *term < config.term && wal_at_promotion.get(*index) != Some(record));
         if lost {
-            self.fail(Failure::Lost);
+            self.fail(Violation::CommitLost);
         }
-        if self.promoted.insert(c.term, (id, before)).is_some() {
-            self.fail(Failure::TwoPrimaries);
+        if self.promoted.insert(config.term, (id, wal_at_promotion)).is_some() {
+            self.fail(Violation::TwoPrimaries);
         }
         // Allow at least one write, because the first primary's writes prove nothing about later
         // primaries.
-        self.left.writes = self.left.writes.max(1);
+        self.budget.writes = self.budget.writes.max(1);
         self.step(id, Event::Promoted { timeline: 1, start });
     }
 
-    pub(super) fn release(&mut self, id: V) {
-        let Some(i) = self.instances.get_mut(&id) else {
+    pub(super) fn acknowledge_commits(&mut self, id: ModelId) {
+        let Some(instance) = self.instances.get_mut(&id) else {
             return;
         };
-        let Some(lead) = &mut i.leads else { return };
-        let upto = self
-            .rules
+        let Some(primary) = &mut instance.primary else { return };
+        let confirmed = self
+            .quorums
             .get(&id)
             .into_iter()
             .flatten()
-            .map(|rule| {
-                if rule.acks == 0 {
-                    return i.wal.len();
+            .map(|quorum| {
+                if quorum.acks == 0 {
+                    return instance.wal.len();
                 }
-                let mut at: Vec<usize> = rule
+                let mut at: Vec<usize> = quorum
                     .members
                     .iter()
-                    .filter_map(|m| lead.flushed.get(m).copied())
+                    .filter_map(|m| primary.flushed.get(m).copied())
                     .collect();
                 at.sort_unstable_by(|a, b| b.cmp(a));
-                at.get(rule.acks - 1).copied().unwrap_or(0)
+                at.get(quorum.acks - 1).copied().unwrap_or(0)
             })
             .max()
             .unwrap_or(0);
-        let (from, term) = (lead.acknowledged, lead.term);
-        if upto <= from {
+        let (from, term) = (primary.acknowledged, primary.term);
+        if confirmed <= from {
             return;
         }
-        lead.acknowledged = upto;
-        let new: Vec<(usize, Rec)> = (from..upto)
-            .filter_map(|at| Some((at, *i.wal.get(at)?)))
+        primary.acknowledged = confirmed;
+        let commits: Vec<(usize, WalRecord)> = (from..confirmed)
+            .filter_map(|at| Some((at, *instance.wal.get(at)?)))
             .collect();
-        for (at, rec) in new {
+        for (at, record) in commits {
             let lost = self
                 .promoted
                 .range(term + 1..)
-                .any(|(_, (_, wal))| wal.get(at) != Some(&rec));
+                .any(|(_, (_, wal))| wal.get(at) != Some(&record));
             if lost {
-                self.fail(Failure::Lost);
+                self.fail(Violation::CommitLost);
             }
-            self.acknowledged.insert((term, at, rec));
+            self.acknowledged.insert((term, at, record));
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    Configuration, Copy, Durability, Durable, Effect, Era, Event, Message, Node, Rule, Timing,
+    Configuration, WalState, Durability, PersistentState, Effect, Era, Event, Message, Node, SyncQuorum, Timing,
 };
 
 pub(super) fn set(ids: &[&'static str]) -> BTreeSet<&'static str> {
@@ -17,7 +17,7 @@ pub(super) fn configuration() -> Configuration<&'static str> {
         primary: "a",
         voters: set(&["a", "b", "c"]),
         witness: None,
-        sync: Rule {
+        sync: SyncQuorum {
             members: set(&["b", "c"]),
             acks: 1,
         },
@@ -35,7 +35,7 @@ pub(super) fn era(term: u64, timeline: u32, start: u64) -> Era {
 }
 
 /// Returns the first heartbeat of the primary of term 2, whose era starts at position 100.
-pub(super) fn serving(configuration: Configuration<&'static str>) -> Message<&'static str> {
+pub(super) fn first_heartbeat(configuration: Configuration<&'static str>) -> Message<&'static str> {
     Message::Heartbeat {
         configuration,
         seq: 1,
@@ -45,8 +45,8 @@ pub(super) fn serving(configuration: Configuration<&'static str>) -> Message<&'s
 }
 
 /// Returns the notice with which `a` switches over to `b`.
-pub(super) fn farewell() -> Message<&'static str> {
-    Message::Farewell {
+pub(super) fn step_down_notice() -> Message<&'static str> {
+    Message::SteppedDown {
         term: 1,
         successor: Some("b"),
         followers: set(&["b", "c", "d", "e"]),
@@ -54,17 +54,17 @@ pub(super) fn farewell() -> Message<&'static str> {
 }
 
 /// Returns the vote of a standby that has also followed `a` up to position 100.
-pub(super) fn level_vote(term: u64) -> Message<&'static str> {
-    vote_by(term, configuration())
+pub(super) fn caught_up_vote(term: u64) -> Message<&'static str> {
+    vote_with_configuration(term, configuration())
 }
 
-pub(super) fn vote_by(
+pub(super) fn vote_with_configuration(
     term: u64,
     configuration: Configuration<&'static str>,
 ) -> Message<&'static str> {
     Message::Vote {
         term,
-        copy: Some(Copy {
+        wal: Some(WalState {
             end: 100,
             history: vec![era(1, 1, 0)],
         }),
@@ -74,9 +74,9 @@ pub(super) fn vote_by(
 
 /// Returns a configuration in which `b` is the only member, so that the WAL of `c` is unknown until
 /// it votes.
-pub(super) fn alone() -> Configuration<&'static str> {
+pub(super) fn single_member_configuration() -> Configuration<&'static str> {
     Configuration {
-        sync: Rule {
+        sync: SyncQuorum {
             members: set(&["b"]),
             acks: 1,
         },
@@ -86,40 +86,40 @@ pub(super) fn alone() -> Configuration<&'static str> {
 
 /// Returns a standby that has followed `a` up to position 100.
 pub(super) fn standby(me: &'static str) -> Node<&'static str> {
-    standby_of(me, configuration())
+    standby_with_configuration(me, configuration())
 }
 
-pub(super) fn standby_of(
+pub(super) fn standby_with_configuration(
     me: &'static str,
     configuration: Configuration<&'static str>,
 ) -> Node<&'static str> {
-    let durable = Durable {
+    let persistent = PersistentState {
         promised: 1,
         coordinator: Some("a"),
         configuration: Some(configuration),
         history: vec![era(1, 1, 0)],
-        ..Durable::default()
+        ..PersistentState::default()
     };
-    let mut node = Node::new(me, durable, Timing::new(3_000), 0, 7);
-    let _ = node.step(0, Event::Standby { end: 100 });
+    let mut node = Node::new(me, persistent, Timing::new(3_000), 0, 7);
+    let _ = node.step(0, Event::StandbyStarted { end: 100 });
     node
 }
 
 /// Returns `b` at time 10,010, elected as the successor of `a` and about to be promoted.
-pub(super) fn elected() -> Node<&'static str> {
+pub(super) fn elected_candidate() -> Node<&'static str> {
     let mut b = standby("b");
     let from = |from, message| Event::Message { from, message };
-    let _ = b.step(10_000, from("a", farewell()));
-    let _ = b.step(10_010, Event::Cut { end: Some(100) });
-    let _ = b.step(10_010, from("a", level_vote(2)));
-    let _ = b.step(10_010, from("c", level_vote(2)));
-    let (rule, position) = (b.durable().configuration.clone().unwrap().sync, 100);
+    let _ = b.step(10_000, from("a", step_down_notice()));
+    let _ = b.step(10_010, Event::Detached { end: Some(100) });
+    let _ = b.step(10_010, from("a", caught_up_vote(2)));
+    let _ = b.step(10_010, from("c", caught_up_vote(2)));
+    let (quorum, position) = (b.persistent_state().configuration.clone().unwrap().sync, 100);
     assert_eq!(
-        b.rule(),
-        Some(&rule),
+        b.sync_quorum(),
+        Some(&quorum),
         "the quorum must stay available for a retry if PostgreSQL is down"
     );
-    let _ = b.step(10_010, Event::Enforced { rule, position });
+    let _ = b.step(10_010, Event::QuorumEnforced { quorum, position });
     let accepted = Message::Accepted {
         term: 2,
         version: 1,

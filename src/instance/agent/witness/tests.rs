@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::{PendingRequests, WitnessEvent, WitnessClient, WitnessContext};
 use crate::apiserver::store_view::WitnessStorage;
 use domicile_api::names::WITNESS_KEY;
-use domicile_failover::{Configuration, Durability, Message, Register, Rule, Term};
+use domicile_failover::{Configuration, Durability, Message, WitnessState, SyncQuorum, Term};
 
 /// An in-memory witness object with compare-and-swap and fault injection.
 #[derive(Debug, Default)]
@@ -46,7 +46,7 @@ impl FakeStorage {
         (self.version.fetch_add(1, Ordering::SeqCst) + 1).to_string()
     }
 
-    fn register(&self) -> Option<Register<String>> {
+    fn register(&self) -> Option<WitnessState<String>> {
         let object = self.object.lock().unwrap();
         let text = object.as_ref()?.data.as_ref()?.get(WITNESS_KEY)?;
         Some(serde_json::from_str(text).unwrap())
@@ -98,7 +98,7 @@ fn configuration(term: Term, primary: &str) -> Configuration<String> {
             "witness/u".to_owned(),
         ]),
         witness: Some("witness/u".to_owned()),
-        sync: Rule::default(),
+        sync: SyncQuorum::default(),
         durability: Durability::Required,
         may_be_primary: BTreeSet::new(),
     }
@@ -117,8 +117,8 @@ fn vote_request(term: Term) -> Message<String> {
     Message::RequestVote {
         term,
         renewal: None,
-        farewell: None,
-        ending: None,
+        stopped_term: None,
+        stopping_term: None,
     }
 }
 
@@ -157,14 +157,14 @@ async fn persists_heartbeat_before_responding() {
     let fake = FakeStorage::new("u");
     let mut witness = start_client(&fake, "s-1/a");
     witness.send(WITNESS_ID.into(), heartbeat(3, 7));
-    let Message::Heard {
+    let Message::HeartbeatAck {
         seq: 7, term: 3, ..
     } = next_response(&mut witness).await
     else {
         panic!("unexpected response");
     };
     let register = fake.register().unwrap();
-    assert_eq!((register.beat, register.promised), ((3, 7), 3));
+    assert_eq!((register.last_heartbeat, register.promised), ((3, 7), 3));
     assert_eq!(register.me, WITNESS_ID);
 }
 
@@ -197,14 +197,14 @@ async fn grants_vote_only_after_detection_time() {
     next_response(&mut first).await;
     let mut second = start_client(&fake, "s-2/b");
     second.send(WITNESS_ID.into(), vote_request(4));
-    let Message::Refused { .. } = next_response(&mut second).await else {
+    let Message::Rejected { .. } = next_response(&mut second).await else {
         panic!("granted at once");
     };
     tokio::time::sleep(Duration::from_millis(220)).await;
     second.send(WITNESS_ID.into(), vote_request(4));
     let Message::Vote {
         term: 4,
-        copy: None,
+        wal: None,
         ..
     } = next_response(&mut second).await
     else {
@@ -213,7 +213,7 @@ async fn grants_vote_only_after_detection_time() {
     assert_eq!(fake.register().unwrap().promised, 4);
     // The old primary learns of the new promise.
     first.send(WITNESS_ID.into(), heartbeat(3, 8));
-    let Message::Heard { promised: 4, .. } = next_response(&mut first).await else {
+    let Message::HeartbeatAck { promised: 4, .. } = next_response(&mut first).await else {
         panic!("unexpected response");
     };
 }
@@ -230,7 +230,7 @@ async fn skips_detection_time_if_primary_is_known_dead() {
         dead_term: Some(3),
     });
     second.send(WITNESS_ID.into(), Message::PreVote { term: 4 });
-    let Message::PreVoted { granted: true, .. } = next_response(&mut second).await else {
+    let Message::PreVoteResponse { granted: true, .. } = next_response(&mut second).await else {
         panic!("refused");
     };
     // Knowledge about another term's primary does not count.
@@ -239,7 +239,7 @@ async fn skips_detection_time_if_primary_is_known_dead() {
         dead_term: Some(2),
     });
     second.send(WITNESS_ID.into(), Message::PreVote { term: 4 });
-    let Message::PreVoted { granted: false, .. } = next_response(&mut second).await else {
+    let Message::PreVoteResponse { granted: false, .. } = next_response(&mut second).await else {
         panic!("granted");
     };
 }
@@ -262,7 +262,7 @@ async fn recreated_object_is_new_voter() {
             assert_eq!(from, "witness/v");
             assert_eq!(
                 message,
-                Message::Refused {
+                Message::Rejected {
                     term: 9,
                     promised: 0
                 }

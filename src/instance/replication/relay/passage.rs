@@ -16,7 +16,7 @@ use tokio::sync::{OnceCell, SetOnce};
 use super::session::RelaySession;
 use super::wire::{self, ReplicationCommand, Frame};
 use crate::postgres::wal;
-use domicile_failover::{Era, Lsn, held};
+use domicile_failover::{Era, Lsn, held_eras};
 
 /// The end of a standby's local WAL, which is a prefix of its upstream's WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +33,7 @@ impl LocalWalEnd {
     /// which segments are complete up to `end`, or what the upstream will send.
     #[must_use]
     pub fn from_history(history: &[Era], end: Lsn) -> Option<Self> {
-        let held = held(history, end);
+        let held = held_eras(history, end);
         let last = held.last().filter(|e| e.start < end && e.timeline > 0)?;
         let next_timeline = match history.get(held.len()..)? {
             [next_era, later @ ..] if next_era.start == end => {

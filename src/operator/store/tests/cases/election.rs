@@ -7,7 +7,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 
 use domicile_failover::{
-    Configuration, Durability, Durable, Effect, Era, Event, Message, Node, Rule, Timing,
+    Configuration, Durability, PersistentState, Effect, Era, Event, Message, Node, SyncQuorum, Timing,
 };
 
 type Name = String;
@@ -33,7 +33,7 @@ pub fn run_election(
         voters: voters.clone(),
         witness: None,
         // Enough acknowledgments that any majority of the standbys holds every acknowledged commit.
-        sync: Rule {
+        sync: SyncQuorum {
             acks: members.len().div_ceil(2),
             members,
         },
@@ -43,7 +43,7 @@ pub fn run_election(
     let mut now = 10_000;
     let mut simulation = Simulation::default();
     for name in alive {
-        let durable = Durable {
+        let durable = PersistentState {
             promised: 1,
             coordinator: Some(primary.to_owned()),
             configuration: Some(configuration.clone()),
@@ -52,15 +52,15 @@ pub fn run_election(
                 timeline: 1,
                 start: 0,
             }],
-            ..Durable::default()
+            ..PersistentState::default()
         };
         let mut node = Node::new(name.clone(), durable, Timing::new(600), 0, rng.random());
         let end = rng.random_range(100..103);
-        let _ = node.step(0, Event::Standby { end });
+        let _ = node.step(0, Event::StandbyStarted { end });
         simulation.nodes.insert(name.clone(), (node, end));
     }
     for name in alive {
-        simulation.enqueue(name, Event::Dead(primary.to_owned()));
+        simulation.enqueue(name, Event::PeerDown(primary.to_owned()));
     }
     simulation.process_events(now);
     for _ in 0..MAX_TICKS {
@@ -103,7 +103,7 @@ impl Simulation {
         let end = self.nodes.get(name).map_or(0, |(_, end)| *end);
         match effect {
             Effect::Send(to, message) => self.send(name, &to, message),
-            Effect::Cut => self.enqueue(name, Event::Cut { end: Some(end) }),
+            Effect::Detach => self.enqueue(name, Event::Detached { end: Some(end) }),
             Effect::Follow(from) => {
                 let Some(upstream_end) = self.nodes.get(&from).map(|(_, end)| *end) else {
                     return;
@@ -112,12 +112,12 @@ impl Simulation {
                 if let Some((_, own_end)) = self.nodes.get_mut(name) {
                     *own_end = end;
                 }
-                self.enqueue(name, Event::Received { from, end });
+                self.enqueue(name, Event::WalReceived { from, end });
             }
-            Effect::Enforce(rule) => self.enqueue(
+            Effect::EnforceQuorum(rule) => self.enqueue(
                 name,
-                Event::Enforced {
-                    rule,
+                Event::QuorumEnforced {
+                    quorum: rule,
                     position: end,
                 },
             ),
@@ -126,9 +126,9 @@ impl Simulation {
             }
             Effect::Persist(_)
             | Effect::Rebuild { .. }
-            | Effect::Serve { .. }
+            | Effect::ExtendLease { .. }
             | Effect::StopCleanly
-            | Effect::Tell(_) => {}
+            | Effect::Report(_) => {}
         }
     }
 
