@@ -21,10 +21,10 @@ use super::{drill_report, errors, record};
 use domicile_api::names;
 use domicile_operator::common::envelopes::StoredEnvelopes;
 use domicile_rules::residency::attestation::chain::{
-    self, Broken, Checked, Export, KnownElsewhere,
+    self, ChainError, VerifiedAttestation, AttestationExport, TrustAnchors,
 };
 use domicile_rules::residency::attestation::seal::PublicKey;
-use domicile_rules::residency::attestation::{AttestedFinding, AttestedStanding, Body, Content};
+use domicile_rules::residency::attestation::{AttestedFinding, ResidencyVerdict, StatementBody, AttestationContent};
 
 /// What `attest` is told.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -95,8 +95,8 @@ pub async fn attest(
     let kept = StoredEnvelopes::from_config_map(&found)
         .parse()
         .with_context(|| format!("failed to parse the attestations in ConfigMap {name}"))?;
-    let export = Export::new(kept.envelopes, &kept.keys);
-    let checked = chain::verify(&export, &KnownElsewhere::default());
+    let export = AttestationExport::new(kept.envelopes, &kept.keys);
+    let checked = chain::verify_chain(&export, &TrustAnchors::default());
     if let Some(file) = file {
         let text = serde_json::to_string_pretty(&export)?;
         std::fs::write(file, text + "\n")
@@ -107,7 +107,7 @@ pub async fn attest(
                 file.display()
             )
         })?;
-        return Ok(summary(file, &checked, &KnownElsewhere::default()));
+        return Ok(summary(file, &checked, &TrustAnchors::default()));
     }
     let checked = checked.with_context(|| {
         format!("the attestations in ConfigMap {name} failed verification (use `-o FILE` to export them unchanged as evidence)")
@@ -127,7 +127,7 @@ pub fn verify(args: &Verify) -> anyhow::Result<String> {
 
 /// Like [`verify`], in the given output format.
 pub fn verify_as(args: &Verify, format: OutputFormat) -> anyhow::Result<String> {
-    let known = KnownElsewhere {
+    let known = TrustAnchors {
         keys: args
             .keys
             .iter()
@@ -166,13 +166,13 @@ pub fn verify_as(args: &Verify, format: OutputFormat) -> anyhow::Result<String> 
 }
 
 /// Parses an attestation export and verifies its chain.
-fn check(text: &str, known: &KnownElsewhere) -> anyhow::Result<Vec<Checked>> {
-    let export: Export = serde_json::from_str(text).map_err(|e| {
-        Broken::File(format!(
+fn check(text: &str, known: &TrustAnchors) -> anyhow::Result<Vec<VerifiedAttestation>> {
+    let export: AttestationExport = serde_json::from_str(text).map_err(|e| {
+        ChainError::File(format!(
             "the file is not an export of attestations, drill reports or an audit log, or it was modified: {e}"
         ))
     })?;
-    Ok(chain::verify(&export, known)?)
+    Ok(chain::verify_chain(&export, known)?)
 }
 
 fn is_hash(text: &str) -> bool {
@@ -201,12 +201,12 @@ fn key_id(given: &str) -> anyhow::Result<String> {
 
 /// Renders the result of a successful verification, including the keys and hashes that it relies
 /// on.
-fn summary(file: &Path, checked: &[Checked], known: &KnownElsewhere) -> String {
+fn summary(file: &Path, checked: &[VerifiedAttestation], known: &TrustAnchors) -> String {
     let mut out = String::new();
     let (Some(first), Some(last)) = (checked.first(), checked.last()) else {
         return out;
     };
-    let count = |v: AttestedStanding| checked.iter().filter(|c| c.content.verdict == v).count();
+    let count = |v: ResidencyVerdict| checked.iter().filter(|c| c.content.verdict == v).count();
     let store = &last.statement.store;
     // Writing to a String can't fail.
     let _ = writeln!(
@@ -228,12 +228,12 @@ fn summary(file: &Path, checked: &[Checked], known: &KnownElsewhere) -> String {
     let _ = writeln!(
         out,
         "  verdicts  {} within policy, {} unknown, {} outside policy",
-        count(AttestedStanding::Within),
-        count(AttestedStanding::Unknown),
-        count(AttestedStanding::Outside)
+        count(ResidencyVerdict::Within),
+        count(ResidencyVerdict::Unknown),
+        count(ResidencyVerdict::Outside)
     );
     for (key, (from, to)) in signers(checked) {
-        let (_, how) = key_origin(known.keys.contains(key), first.key == key);
+        let (_, how) = key_origin(known.keys.contains(key), first.key_id == key);
         let range = if from == to {
             format!("entry {from}")
         } else {
@@ -279,7 +279,7 @@ pub(super) fn key_origin(trusted: bool, is_first: bool) -> (&'static str, &'stat
 }
 
 /// Renders the warnings about what cannot be proven without `--key` and `--head`.
-pub(super) fn limits(known: &KnownElsewhere) -> String {
+pub(super) fn limits(known: &TrustAnchors) -> String {
     let mut out = String::new();
     if known.keys.is_empty() {
         let _ = writeln!(
@@ -307,15 +307,15 @@ fn entries(count: usize) -> String {
 }
 
 /// Returns each signing key with the first and last sequence number that it signed, in chain order.
-fn signers(checked: &[Checked]) -> Vec<(&str, (u64, u64))> {
+fn signers(checked: &[VerifiedAttestation]) -> Vec<(&str, (u64, u64))> {
     let mut order: Vec<&str> = Vec::new();
     let mut numbers: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     for entry in checked {
         let sequence = entry.statement.sequence;
-        if !numbers.contains_key(entry.key.as_str()) {
-            order.push(&entry.key);
+        if !numbers.contains_key(entry.key_id.as_str()) {
+            order.push(&entry.key_id);
         }
-        let range = numbers.entry(&entry.key).or_insert((sequence, sequence));
+        let range = numbers.entry(&entry.key_id).or_insert((sequence, sequence));
         range.1 = sequence;
     }
     order
@@ -325,7 +325,7 @@ fn signers(checked: &[Checked]) -> Vec<(&str, (u64, u64))> {
 }
 
 /// Renders the notes that entries carry about their position in the chain.
-fn notes(checked: &[Checked]) -> String {
+fn notes(checked: &[VerifiedAttestation]) -> String {
     let mut out = String::new();
     for entry in checked {
         if let Some(note) = &entry.statement.note {
@@ -340,14 +340,14 @@ fn notes(checked: &[Checked]) -> String {
 }
 
 /// Renders a table with one row per attestation.
-fn list(checked: &[Checked]) -> String {
+fn list(checked: &[VerifiedAttestation]) -> String {
     let mut rows =
         vec![["ENTRY", "OBSERVED", "VERDICT", "FINDINGS", "HASH", "NOTE"].map(str::to_owned)];
     for entry in checked {
         let statement = &entry.statement;
         let what = match &statement.content {
-            Body::Full(_) => format!("{} data copies and channels", entry.content.findings.len()),
-            Body::Same(full) => format!("same as entry {}", full.sequence),
+            StatementBody::Full(_) => format!("{} data copies and channels", entry.content.findings.len()),
+            StatementBody::Same(full) => format!("same as entry {}", full.sequence),
         };
         rows.push([
             statement.sequence.to_string(),
@@ -362,12 +362,12 @@ fn list(checked: &[Checked]) -> String {
 }
 
 /// Renders the latest attestation in detail.
-fn newest(checked: &[Checked]) -> String {
+fn newest(checked: &[VerifiedAttestation]) -> String {
     let mut out = String::new();
     let (Some(first), Some(last)) = (checked.first(), checked.last()) else {
         return out;
     };
-    let Checked {
+    let VerifiedAttestation {
         statement, content, ..
     } = last;
     let _ = writeln!(
@@ -408,7 +408,7 @@ fn newest(checked: &[Checked]) -> String {
     let _ = writeln!(
         out,
         "  signed   with key {} by {} ({})",
-        last.key, statement.operator, statement.program
+        last.key_id, statement.operator, statement.program
     );
     let _ = writeln!(
         out,
@@ -440,7 +440,7 @@ fn newest(checked: &[Checked]) -> String {
     out.push('\n');
     let mut rows = vec![["NOT OBSERVED", "REASON"].map(str::to_owned)];
     // List data that should have been observed before data that is out of scope.
-    let (now, standing): (Vec<_>, Vec<_>) = content.unobserved.iter().partition(|u| !u.standing);
+    let (now, standing): (Vec<_>, Vec<_>) = content.unobserved.iter().partition(|u| !u.out_of_scope);
     for unobserved in now.into_iter().chain(standing) {
         let of = unobserved.subject.as_deref();
         rows.push([
@@ -448,22 +448,22 @@ fn newest(checked: &[Checked]) -> String {
                 || unobserved.kind.to_string(),
                 |of| format!("{} of {of}", unobserved.kind),
             ),
-            unobserved.why.clone(),
+            unobserved.reason.clone(),
         ]);
     }
     out.push_str(&columns(&rows));
     out
 }
 
-fn verdict_words(content: &Content) -> &'static str {
+fn verdict_words(content: &AttestationContent) -> &'static str {
     match content.verdict {
-        AttestedStanding::Within => {
+        ResidencyVerdict::Within => {
             "within policy: all observed data is in locations that the residency policy permits"
         }
-        AttestedStanding::Unknown => {
+        ResidencyVerdict::Unknown => {
             "unknown: some data locations could not be observed or evaluated"
         }
-        AttestedStanding::Outside => {
+        ResidencyVerdict::Outside => {
             "OUTSIDE policy: some data is in a location that the residency policy does not permit"
         }
     }
@@ -494,7 +494,7 @@ fn findings(findings: &[AttestedFinding]) -> String {
     // leads to.
     let mut said = BTreeSet::new();
     for finding in findings {
-        if let Some(because) = &finding.because
+        if let Some(because) = &finding.reason
             && said.insert(because)
         {
             let _ = writeln!(out, "  {} {}: {because}", finding.kind, finding.name);

@@ -22,8 +22,8 @@ use serde_json::json;
 use super::errors;
 use domicile_api::names;
 use domicile_operator::common::envelopes::StoredEnvelopes;
-use domicile_rules::drill::reports::{self, CheckedReport, ReportFile};
-use domicile_rules::residency::attestation::chain::KnownElsewhere;
+use domicile_rules::drill::reports::{self, VerifiedReport, ReportFile};
+use domicile_rules::residency::attestation::chain::TrustAnchors;
 use domicile_rules::residency::attestation::seal::{Envelope, PublicKey};
 use story::Story;
 
@@ -107,11 +107,11 @@ fn answer(
     let all = ReportFile::new(envelopes.to_vec(), keys);
     // Trust the keys in the ConfigMap, although anyone with write access could have replaced them.
     // Only `verify --key` establishes who signed the reports.
-    let known = KnownElsewhere {
+    let known = TrustAnchors {
         keys: keys.keys().cloned().collect(),
-        ..KnownElsewhere::default()
+        ..TrustAnchors::default()
     };
-    let checked = reports::verify(&all, &known);
+    let checked = reports::verify_reports(&all, &known);
     if let (Some((path, Form::Records)), None) = (out, number) {
         write(path, &(serde_json::to_string_pretty(&all)? + "\n"))?;
         let checked = checked.with_context(|| {
@@ -153,7 +153,7 @@ fn answer(
                 .iter()
                 .filter(|c| number.is_none_or(|n| n == c.record.number));
             let reports =
-                selected.map(|c| json!({ "hash": c.digest, "key": c.key, "record": c.record }));
+                selected.map(|c| json!({ "hash": c.digest, "key": c.key_id, "record": c.record }));
             let document = json!({ "reports": reports.collect::<Vec<_>>() });
             Ok(serde_json::to_string_pretty(&document)? + "\n")
         }
@@ -169,7 +169,7 @@ fn answer(
     }
 }
 
-fn position(checked: &[CheckedReport], number: u64) -> anyhow::Result<usize> {
+fn position(checked: &[VerifiedReport], number: u64) -> anyhow::Result<usize> {
     let found = checked.iter().position(|c| c.record.number == number);
     found.with_context(|| {
         let ends = checked.first().zip(checked.last());

@@ -17,8 +17,8 @@ use super::status::{columns, get, serves};
 use domicile_api::privacy_data_store::{Durability, InstanceStatus, PrivacyDataStoreStatus};
 use domicile_api::{PrivacyDataStore, conditions, labels};
 use domicile_failover::Configuration;
-use domicile_operator::store::primary::{self, instance_of};
-use domicile_rules::whatif::{Commits, Forecast, Voter, configuration, well, what_if};
+use domicile_operator::store::primary::{self, instance_name};
+use domicile_rules::whatif::{CommitStatus, FailureForecast, Voter, quorum_configuration, healthy_voters, predict_failure};
 
 /// Fetches a store and renders its explanation.
 pub async fn run(
@@ -47,7 +47,7 @@ pub fn render(store: &PrivacyDataStore) -> String {
         let _ = writeln!(out, "  {line}");
     }
     out.push('\n');
-    let Some(agreed) = configuration(store) else {
+    let Some(agreed) = quorum_configuration(store) else {
         out.push_str("  The instances have not formed a quorum yet, so the store has no voters.\n");
         return out;
     };
@@ -107,7 +107,7 @@ fn why(store: &PrivacyDataStore, status: &PrivacyDataStoreStatus) -> Vec<String>
 }
 
 fn names<'a>(voters: impl IntoIterator<Item = &'a Voter>) -> String {
-    let names: Vec<&str> = voters.into_iter().map(|v| instance_of(v)).collect();
+    let names: Vec<&str> = voters.into_iter().map(|v| instance_name(v)).collect();
     if names.is_empty() {
         "none".to_owned()
     } else {
@@ -186,7 +186,7 @@ fn non_voters<'a>(
 ) -> Vec<&'a str> {
     let names = status.instances.iter().map(|i| i.name.as_str());
     names
-        .filter(|name| agreed.voters.iter().all(|v| instance_of(v) != *name))
+        .filter(|name| agreed.voters.iter().all(|v| instance_name(v) != *name))
         .collect()
 }
 
@@ -239,8 +239,8 @@ enum FailureDomain<'a> {
 fn scenarios<'a>(
     status: &'a PrivacyDataStoreStatus,
     agreed: &Configuration<Voter>,
-) -> Vec<(FailureDomain<'a>, Forecast)> {
-    let alive = well(agreed, &status.instances, serves(status));
+) -> Vec<(FailureDomain<'a>, FailureForecast)> {
+    let alive = healthy_voters(agreed, &status.instances, serves(status));
     let mut domains: BTreeMap<FailureDomain<'a>, BTreeSet<&str>> = BTreeMap::new();
     for entry in &status.instances {
         let (name, region) = (entry.name.as_str(), entry.region.as_deref());
@@ -261,9 +261,9 @@ fn scenarios<'a>(
         let failed = agreed
             .voters
             .iter()
-            .filter(|v| instances.contains(instance_of(v)));
+            .filter(|v| instances.contains(instance_name(v)));
         let failed: BTreeSet<Voter> = failed.cloned().collect();
-        (domain, what_if(agreed, &alive, &failed))
+        (domain, predict_failure(agreed, &alive, &failed))
     });
     forecasts.collect()
 }
@@ -278,8 +278,8 @@ fn ranked<'a>(
         let entry = status.instances.iter().find(|i| i.name == name);
         entry.and_then(|e| e.region.clone())
     };
-    let mut names: Vec<&str> = candidates.iter().map(|v| instance_of(v)).collect();
-    names.sort_by_key(|name| region(name) != region(instance_of(primary)));
+    let mut names: Vec<&str> = candidates.iter().map(|v| instance_name(v)).collect();
+    names.sort_by_key(|name| region(name) != region(instance_name(primary)));
     names
 }
 
@@ -307,21 +307,21 @@ fn futures(
 fn row(
     store: &PrivacyDataStore,
     status: &PrivacyDataStoreStatus,
-    outcome: &Forecast,
+    outcome: &FailureForecast,
     primary: &Voter,
 ) -> [String; 3] {
-    let flow = |commits: &Commits| match commits {
-        Commits::GoOn => "continue".to_owned(),
-        Commits::Wait(1) => "wait for 1 more standby".to_owned(),
-        Commits::Wait(n) => format!("wait for {n} more standbys"),
+    let flow = |commits: &CommitStatus| match commits {
+        CommitStatus::Acknowledged => "continue".to_owned(),
+        CommitStatus::Blocked(1) => "wait for 1 more standby".to_owned(),
+        CommitStatus::Blocked(n) => format!("wait for {n} more standbys"),
     };
     match outcome {
-        Forecast::Stays(commits) => [
-            format!("{} stays primary", instance_of(primary)),
+        FailureForecast::PrimarySurvives(commits) => [
+            format!("{} stays primary", instance_name(primary)),
             flow(commits),
             "none".to_owned(),
         ],
-        Forecast::Elects(candidates, commits) => {
+        FailureForecast::Failover(candidates, commits) => {
             let names = ranked(status, candidates, primary);
             [
                 format!("{} is elected", names.join(" or ")),
@@ -329,7 +329,7 @@ fn row(
                 "none".to_owned(),
             ]
         }
-        Forecast::Down { why, blind } => {
+        FailureForecast::Unavailable { reason: why, may_lose_commits: blind } => {
             let lost = match (blind, store.spec.durability) {
                 (false, _) => "none",
                 (true, Durability::Required) => "none, once the failed instances recover",

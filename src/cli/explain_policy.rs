@@ -17,7 +17,7 @@ use super::geography::Geography;
 use super::output::{OutputFormat, condition_json};
 use super::status::columns;
 use domicile_api::{ResidencyPolicy, conditions, labels};
-use domicile_rules::residency::{NodeFacts, Permissions, Whereabouts, binding, locate};
+use domicile_rules::residency::{NodeFacts, ResidencyPermissions, RegionMatch, binding, locate_node};
 
 /// Explains a policy. If `manifests` (YAML) is given, shows the effect of applying them instead.
 pub async fn run(
@@ -46,11 +46,11 @@ pub async fn run(
 /// Renders the explanation as text.
 #[must_use]
 pub fn render(world: &Geography, policy: &ResidencyPolicy) -> String {
-    let permissions = Permissions::resolve(policy, &world.regions);
+    let permissions = ResidencyPermissions::resolve(policy, &world.regions);
     let mut out = format!(
         "ResidencyPolicy {} ({})\n",
         policy.name_any(),
-        binding::basis(policy)
+        binding::format_basis(policy)
     );
     for line in said(world, policy) {
         let _ = writeln!(out, "  {line}");
@@ -81,7 +81,7 @@ pub fn render(world: &Geography, policy: &ResidencyPolicy) -> String {
 /// nodes.
 #[must_use]
 pub fn to_json(world: &Geography, policy: &ResidencyPolicy) -> Value {
-    let permissions = Permissions::resolve(policy, &world.regions);
+    let permissions = ResidencyPermissions::resolve(policy, &world.regions);
     let conditions: Vec<Value> = reported_conditions(policy)
         .into_iter()
         .map(condition_json)
@@ -161,7 +161,7 @@ fn limited_namespaces<'a>(world: &'a Geography, policy: &ResidencyPolicy) -> Vec
 
 fn node_count(world: &Geography, regions: &[&str]) -> Option<usize> {
     let is_inside = |node: &&NodeFacts| {
-        locate(node, &world.regions)
+        locate_node(node, &world.regions)
             .region()
             .is_some_and(|r| regions.contains(&r))
     };
@@ -172,11 +172,11 @@ fn node_count(world: &Geography, regions: &[&str]) -> Option<usize> {
 /// hold none.
 fn eligibility(
     world: &Geography,
-    permissions: &Permissions,
+    permissions: &ResidencyPermissions,
     node: &NodeFacts,
 ) -> (Option<String>, Result<Vec<String>, String>) {
-    match locate(node, &world.regions) {
-        Whereabouts::In(region) => {
+    match locate_node(node, &world.regions) {
+        RegionMatch::Unique(region) => {
             let kinds = permissions
                 .kinds()
                 .filter(|data| permissions.permits(*data, &region));
@@ -189,14 +189,14 @@ fn eligibility(
             }
             (Some(region), Ok(kinds))
         }
-        Whereabouts::Disputed(regions) => (
+        RegionMatch::Ambiguous(regions) => (
             None,
             Err(format!(
                 "the node matches more than one Region ({})",
                 regions.join(", ")
             )),
         ),
-        Whereabouts::Unclaimed => (None, Err(world.why_nowhere(node))),
+        RegionMatch::Unmatched => (None, Err(world.why_nowhere(node))),
     }
 }
 
@@ -230,7 +230,7 @@ fn said(world: &Geography, policy: &ResidencyPolicy) -> Vec<String> {
     lines
 }
 
-fn permits(world: &Geography, policy: &ResidencyPolicy, permissions: &Permissions) -> String {
+fn permits(world: &Geography, policy: &ResidencyPolicy, permissions: &ResidencyPermissions) -> String {
     let mut rows = vec![["DATA", "PERMITTED REGIONS", "NODES"].map(str::to_owned)];
     for permit in &policy.spec.permits {
         let regions: Vec<&str> = permissions.regions(permit.data).collect();
@@ -247,7 +247,7 @@ fn permits(world: &Geography, policy: &ResidencyPolicy, permissions: &Permission
     columns(&rows)
 }
 
-fn nodes(world: &Geography, permissions: &Permissions) -> String {
+fn nodes(world: &Geography, permissions: &ResidencyPermissions) -> String {
     let Some(nodes) = &world.nodes else {
         return "  cannot show the eligible nodes: you are not allowed to list nodes\n".to_owned();
     };

@@ -15,7 +15,7 @@ use super::geography::Geography;
 use super::output::{OutputFormat, condition_json};
 use super::status::columns;
 use domicile_api::{Region, conditions};
-use domicile_rules::residency::{NodeFacts, Whereabouts, accounts, locate};
+use domicile_rules::residency::{NodeFacts, RegionMatch, check_signals, locate_node};
 
 /// Explains a Region. If `manifests` (YAML) is given, shows the effect of applying them instead.
 pub async fn run(
@@ -106,19 +106,19 @@ fn matching_nodes<'a>(world: &'a Geography, region: &Region) -> Option<Vec<Match
     sorted.sort();
     let mut matching = Vec::new();
     for node in sorted {
-        let accounts = accounts(&region.spec, node);
+        let accounts = check_signals(&region.spec, node);
         // Skip nodes that match none of the Region's location signals.
-        if !accounts.iter().any(|a| a.agrees) {
+        if !accounts.iter().any(|a| a.matches) {
             continue;
         }
-        let excluded_because = match locate(node, &world.regions) {
-            Whereabouts::In(found) if found == name => None,
-            Whereabouts::Disputed(regions) if regions.contains(&name) => Some(format!(
+        let excluded_because = match locate_node(node, &world.regions) {
+            RegionMatch::Unique(found) if found == name => None,
+            RegionMatch::Ambiguous(regions) if regions.contains(&name) => Some(format!(
                 "the node matches more than one Region ({})",
                 regions.join(", ")
             )),
             _ => {
-                let against = accounts.iter().filter(|a| !a.agrees);
+                let against = accounts.iter().filter(|a| !a.matches);
                 let against: Vec<String> = against.map(ToString::to_string).collect();
                 Some(against.join(", "))
             }
@@ -159,7 +159,7 @@ pub fn what_if(now: &Geography, then: &Geography) -> String {
     let there = stores_by_node(now);
     for (node, before, after) in moved_nodes(now, then) {
         let why = match &after {
-            Whereabouts::Unclaimed => format!(": {}", then.why_nowhere(node)),
+            RegionMatch::Unmatched => format!(": {}", then.why_nowhere(node)),
             _ => String::new(),
         };
         let whose = there.get(node.name.as_str());
@@ -200,9 +200,9 @@ pub fn what_if_json(now: &Geography, then: &Geography) -> Value {
     let there = stores_by_node(now);
     let nodes = moved_nodes(now, then).into_iter().map(|(node, before, after)| {
         let message = match &after {
-            Whereabouts::In(_) => None,
-            Whereabouts::Unclaimed => Some(then.why_nowhere(node)),
-            Whereabouts::Disputed(regions) => Some(format!("the node matches more than one Region ({})", regions.join(", "))),
+            RegionMatch::Unique(_) => None,
+            RegionMatch::Unmatched => Some(then.why_nowhere(node)),
+            RegionMatch::Ambiguous(regions) => Some(format!("the node matches more than one Region ({})", regions.join(", "))),
         };
         let stores = there.get(node.name.as_str()).cloned().unwrap_or_default();
         json!({ "name": node.name, "fromRegion": before.region(), "toRegion": after.region(), "message": message, "stores": stores })
@@ -217,13 +217,13 @@ pub fn what_if_json(now: &Geography, then: &Geography) -> Value {
 fn moved_nodes<'a>(
     now: &'a Geography,
     then: &Geography,
-) -> Vec<(&'a NodeFacts, Whereabouts, Whereabouts)> {
+) -> Vec<(&'a NodeFacts, RegionMatch, RegionMatch)> {
     let nodes = now.nodes.iter().flatten();
     let located = nodes.map(|node| {
         (
             node,
-            locate(node, &now.regions),
-            locate(node, &then.regions),
+            locate_node(node, &now.regions),
+            locate_node(node, &then.regions),
         )
     });
     located
@@ -231,11 +231,11 @@ fn moved_nodes<'a>(
         .collect()
 }
 
-fn place(found: &Whereabouts) -> String {
+fn place(found: &RegionMatch) -> String {
     match found {
-        Whereabouts::In(region) => format!("Region {region}"),
-        Whereabouts::Unclaimed => "no Region".to_owned(),
-        Whereabouts::Disputed(regions) => {
+        RegionMatch::Unique(region) => format!("Region {region}"),
+        RegionMatch::Unmatched => "no Region".to_owned(),
+        RegionMatch::Ambiguous(regions) => {
             format!("no Region (conflict between {})", regions.join(", "))
         }
     }

@@ -26,7 +26,7 @@ use super::{ClusterArgs, requests};
 use domicile_api::names::rights::FRONT_DESK;
 use domicile_api::rights_workflow::RightsWorkflow;
 use domicile_rights::gateway::validate::RECEIVED_AGO_MAX;
-use domicile_rules::deadlines::Kind;
+use domicile_rules::deadlines::PrivacyRequestKind;
 use domicile_table::grid::BYTES_MAX;
 use domicile_table::open::too_large;
 use domicile_table::settings::{self, DateOrder, Digits, Facts, RowAction, Settings};
@@ -59,7 +59,7 @@ pub struct FileArgs {
     /// Request type for all rows: deletion, access, correction or opt-out. To map a value in the spreadsheet to a type instead, use
     /// VALUE=TYPE, for example "Suppression=deletion".
     #[arg(long, value_name = "[WORD=]KIND", value_parser = settings::kind, help_heading = TABLE)]
-    pub kind: Vec<(Option<String>, Kind)>,
+    pub kind: Vec<(Option<String>, PrivacyRequestKind)>,
     /// Privacy law for all rows, such as us-ca-ccpa. Defaults to the law in each row. Rows without one get all of the workflow's laws.
     #[arg(long, value_name = "LAW", value_delimiter = ',', help_heading = TABLE)]
     pub regime: Vec<String>,

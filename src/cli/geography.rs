@@ -15,8 +15,8 @@ use serde::de::DeserializeOwned;
 
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, labels};
 use domicile_operator::common::context::node_facts;
-use domicile_rules::residency::binding::{self, Bound, POD_KINDS, STORE_KINDS};
-use domicile_rules::residency::{NodeFacts, Permissions, accounts, forbidden};
+use domicile_rules::residency::binding::{self, PodBinding, POD_KINDS, STORE_KINDS};
+use domicile_rules::residency::{NodeFacts, ResidencyPermissions, check_signals, forbidden};
 
 /// A pod that is bound to a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -143,7 +143,7 @@ impl Geography {
     #[must_use]
     pub fn outside(&self, policy: &ResidencyPolicy) -> Vec<String> {
         let name = policy.name_any();
-        let permissions = Permissions::resolve(policy, &self.regions);
+        let permissions = ResidencyPermissions::resolve(policy, &self.regions);
         let none = Vec::new();
         let nodes = self.nodes.as_ref().unwrap_or(&none);
         let under = |namespace: Option<String>| {
@@ -154,7 +154,7 @@ impl Geography {
             let own = permissions.clone();
             match above {
                 Some(above) if above.name_any() != name => {
-                    own.under(Permissions::resolve(above, &self.regions))
+                    own.limited_by(ResidencyPermissions::resolve(above, &self.regions))
                 }
                 _ => own,
             }
@@ -163,7 +163,7 @@ impl Geography {
         let stores = self.stores.iter().flatten();
         for store in stores.filter(|s| s.spec.residency_policy_ref.name == name) {
             let permissions = under(store.namespace());
-            found.extend(forbidden::of_store(
+            found.extend(forbidden::store_violations(
                 store,
                 &permissions,
                 &self.regions,
@@ -173,7 +173,7 @@ impl Geography {
         let workflows = self.workflows.iter().flatten();
         for workflow in workflows.filter(|w| w.spec.residency_policy_ref.name == name) {
             let permissions = under(workflow.namespace());
-            found.extend(forbidden::of_workflow(workflow, &permissions));
+            found.extend(forbidden::workflow_violations(workflow, &permissions));
         }
         found.extend(self.pods_outside(policy, &permissions, nodes));
         found.sort();
@@ -183,7 +183,7 @@ impl Geography {
     fn pods_outside(
         &self,
         policy: &ResidencyPolicy,
-        permissions: &Permissions,
+        permissions: &ResidencyPermissions,
         nodes: &[NodeFacts],
     ) -> Vec<String> {
         let (Some(pods), Some(ceilings), Some(_)) = (&self.pods, &self.ceilings, &self.nodes)
@@ -200,7 +200,7 @@ impl Geography {
         held.filter_map(|pod| {
             let node = nodes.iter().find(|n| n.name == pod.node);
             let label = node.and_then(|n| n.labels.get(labels::NODE_TOPOLOGY_REGION));
-            let bound = Bound {
+            let bound = PodBinding {
                 namespace: &pod.namespace,
                 node: &pod.node,
                 region: label.map(String::as_str),
@@ -210,7 +210,7 @@ impl Geography {
                     &POD_KINDS
                 },
             };
-            let refusal = binding::check(&now, &bound).err()?;
+            let refusal = binding::check_binding(&now, &bound).err()?;
             Some(format!("pod {}/{}: {refusal}", pod.namespace, pod.name))
         })
         .collect()
@@ -236,11 +236,11 @@ impl Geography {
     pub fn why_nowhere(&self, node: &NodeFacts) -> String {
         let mut nearest: Vec<String> = Vec::new();
         for region in &self.regions {
-            let all = accounts(&region.spec, node);
-            if all.iter().any(|a| a.agrees) {
+            let all = check_signals(&region.spec, node);
+            if all.iter().any(|a| a.matches) {
                 let against: Vec<String> = all
                     .iter()
-                    .filter(|a| !a.agrees)
+                    .filter(|a| !a.matches)
                     .map(ToString::to_string)
                     .collect();
                 nearest.push(format!(
@@ -300,11 +300,11 @@ fn replace<K: Resource + DeserializeOwned>(
 /// Returns the policy with the status that the operator would publish now.
 fn fresh(
     policy: &ResidencyPolicy,
-    permissions: &Permissions,
+    permissions: &ResidencyPermissions,
     regions: &[Region],
     nodes: &[NodeFacts],
 ) -> ResidencyPolicy {
-    let published = binding::publish(permissions, regions, nodes);
+    let published = binding::admission_data(permissions, regions, nodes);
     let mut policy = policy.clone();
     let mut status = policy.status.unwrap_or_default();
     status.observed_generation = Some(policy.metadata.generation.unwrap_or(0));

@@ -13,9 +13,9 @@ use serde_json::{Value, json};
 
 use super::attest::{key_origin, limits};
 use super::output::OutputFormat;
-use domicile_rules::record::check::{Check, CheckedRecord};
+use domicile_rules::record::check::{AuditLogVerifier, VerifiedAuditLog};
 use domicile_rules::record::file::FORMAT;
-use domicile_rules::residency::attestation::chain::{Broken, KnownElsewhere};
+use domicile_rules::residency::attestation::chain::{ChainError, TrustAnchors};
 
 /// Returns whether the start of the file identifies it as an audit log.
 pub(super) fn is_one(file: &Path) -> std::io::Result<bool> {
@@ -27,7 +27,7 @@ pub(super) fn is_one(file: &Path) -> std::io::Result<bool> {
 /// Verifies an audit log and renders the result. Fails at the first check that does not pass.
 pub(super) fn verify(
     file: &Path,
-    known: &KnownElsewhere,
+    known: &TrustAnchors,
     format: OutputFormat,
 ) -> anyhow::Result<String> {
     let checked = check(file, known, Timestamp::now());
@@ -38,22 +38,22 @@ pub(super) fn verify(
     ))
 }
 
-fn check(file: &Path, known: &KnownElsewhere, now: Timestamp) -> anyhow::Result<CheckedRecord> {
+fn check(file: &Path, known: &TrustAnchors, now: Timestamp) -> anyhow::Result<VerifiedAuditLog> {
     let mut lines = BufReader::new(File::open(file)?).lines();
     let first = lines.next().transpose()?;
-    let mut check = Check::begin(&first.unwrap_or_default(), known)?;
+    let mut check = AuditLogVerifier::from_header(&first.unwrap_or_default(), known)?;
     for line in lines {
-        check.line(&line.map_err(|_| {
-            Broken::File("the file contains a line that is not valid UTF-8".into())
+        check.push_line(&line.map_err(|_| {
+            ChainError::File("the file contains a line that is not valid UTF-8".into())
         })?)?;
     }
-    Ok(check.end(now)?)
+    Ok(check.finish(now)?)
 }
 
 /// Renders the result of a successful verification, including the key and hash that it relies on.
-fn summary(file: &Path, checked: &CheckedRecord, known: &KnownElsewhere) -> String {
+fn summary(file: &Path, checked: &VerifiedAuditLog, known: &TrustAnchors) -> String {
     let mut out = String::new();
-    let signed = &checked.signed;
+    let signed = &checked.checkpoint;
     let _ = writeln!(
         out,
         "{}: verified the audit log of workflow {}/{}",
@@ -61,17 +61,17 @@ fn summary(file: &Path, checked: &CheckedRecord, known: &KnownElsewhere) -> Stri
         signed.namespace,
         signed.workflow
     );
-    let (first, last) = checked.times;
+    let (first, last) = checked.time_range;
     let _ = writeln!(
         out,
         "  entries   1 to {}, {first} to {last}",
         checked.entries
     );
-    if checked.gone > 0 {
+    if checked.purged > 0 {
         let _ = writeln!(
             out,
             "  expired   the contents of {} entries were deleted (retention: {} months)",
-            checked.gone, signed.months
+            checked.purged, signed.retention_months
         );
     }
     let _ = writeln!(
@@ -87,12 +87,12 @@ fn summary(file: &Path, checked: &CheckedRecord, known: &KnownElsewhere) -> Stri
         }
     );
     let (_, how) = key_origin(!known.keys.is_empty(), true);
-    let _ = writeln!(out, "  key       {}: {how}", checked.key);
+    let _ = writeln!(out, "  key       {}: {how}", checked.key_id);
     for loss in &signed.losses {
         let _ = writeln!(
             out,
             "  lost      entry {} (signed at {}) is missing or changed; the audit log resumed after entry {}",
-            loss.number, loss.signed_at, loss.goes_on
+            loss.number, loss.signed_at, loss.resumed_at
         );
     }
     let _ = writeln!(
@@ -103,12 +103,12 @@ fn summary(file: &Path, checked: &CheckedRecord, known: &KnownElsewhere) -> Stri
     out
 }
 
-fn to_json(file: &Path, checked: &CheckedRecord, known: &KnownElsewhere) -> Value {
-    let signed = &checked.signed;
+fn to_json(file: &Path, checked: &VerifiedAuditLog, known: &TrustAnchors) -> Value {
+    let signed = &checked.checkpoint;
     let losses = signed.losses.iter();
-    let losses = losses.map(|loss| json!({ "entry": loss.number, "signedAt": loss.signed_at, "continuedFrom": loss.goes_on }));
+    let losses = losses.map(|loss| json!({ "entry": loss.number, "signedAt": loss.signed_at, "continuedFrom": loss.resumed_at }));
     let losses: Vec<Value> = losses.collect();
-    let (first, last) = checked.times;
+    let (first, last) = checked.time_range;
     json!({
         "file": file.to_string_lossy(),
         "kind": "auditLog",
@@ -118,11 +118,11 @@ fn to_json(file: &Path, checked: &CheckedRecord, known: &KnownElsewhere) -> Valu
         "entries": checked.entries,
         "firstEntryAt": first,
         "lastEntryAt": last,
-        "expiredEntries": checked.gone,
-        "retentionMonths": signed.months,
+        "expiredEntries": checked.purged,
+        "retentionMonths": signed.retention_months,
         "signedEntries": signed.number,
         "signedAt": signed.signed_at,
-        "keys": [checked.key],
+        "keys": [checked.key_id],
         "keysTrusted": !known.keys.is_empty(),
         "losses": losses,
         "head": signed.hash,
@@ -139,7 +139,7 @@ mod tests {
             env!("CARGO_MANIFEST_DIR"),
             "/src/cli/testdata/record-0.1.0.jsonl"
         );
-        let known = KnownElsewhere::default();
+        let known = TrustAnchors::default();
         assert!(is_one(Path::new(file)).unwrap());
         let now = "2026-12-24T12:00:00Z".parse().unwrap();
         let checked = check(Path::new(file), &known, now).unwrap();

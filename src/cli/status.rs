@@ -18,7 +18,7 @@ use domicile_api::privacy_data_store::{InstanceStatus, PrivacyDataStoreStatus};
 use domicile_api::residency_policy::Data;
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, names};
 use domicile_operator::store::elsewhere;
-use domicile_rules::residency::Permissions;
+use domicile_rules::residency::ResidencyPermissions;
 
 /// Timeout for a status request to a pod.
 const ASK: Duration = Duration::from_secs(3);
@@ -29,7 +29,7 @@ pub struct Picture {
     pub store: PrivacyDataStore,
     /// What the store's residency policy permits. `None` if the policy or the Regions could not be
     /// read.
-    pub permissions: Option<Permissions>,
+    pub permissions: Option<ResidencyPermissions>,
     /// The primary's status, or the reason why it could not be fetched.
     pub primary: Result<Status, String>,
 }
@@ -74,7 +74,7 @@ async fn read_picture(client: Client, namespace: &str, name: &str) -> anyhow::Re
         policies.get(&store.spec.residency_policy_ref.name).await,
         regions.list(&Default::default()).await,
     ) {
-        (Ok(policy), Ok(regions)) => Some(Permissions::resolve(&policy, &regions.items)),
+        (Ok(policy), Ok(regions)) => Some(ResidencyPermissions::resolve(&policy, &regions.items)),
         _ => None,
     };
     let primary = match store.status.as_ref().and_then(|s| s.primary.clone()) {

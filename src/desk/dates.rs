@@ -4,7 +4,7 @@
 //! ends there. This module neither reads the clock nor defines deadline rules.
 
 use domicile_api::rights_workflow::Regime;
-use domicile_rules::deadlines::{Clocks, Kind, Rules, clocks, received_on, rules};
+use domicile_rules::deadlines::{RequestDeadlines, PrivacyRequestKind, RegimeRules, clocks, receipt_date, rules};
 use jiff::civil::Date;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{Timestamp, ToSpan as _, Unit};
@@ -50,7 +50,7 @@ pub struct Due {
 /// The properties of a request that determine its deadlines.
 #[derive(Clone, Copy, Debug)]
 pub struct Claim<'a> {
-    pub kind: Kind,
+    pub kind: PrivacyRequestKind,
     /// The IDs of the applicable laws.
     pub regimes: &'a [String],
     pub received: Timestamp,
@@ -67,13 +67,13 @@ impl Claim<'_> {
         known.collect()
     }
 
-    fn clocks(&self) -> Option<Clocks> {
-        clocks(&self.known_regimes(), self.kind, self.received).ok()
+    fn clocks(&self) -> Option<RequestDeadlines> {
+        compute_deadlines(&self.known_regimes(), self.kind, self.received).ok()
     }
 
     /// Returns the law that sets `deadline`, or `None` if `deadline` is not the end of a day under
     /// that law.
-    fn law(&self, deadline: Timestamp) -> Option<&'static Rules> {
+    fn law(&self, deadline: Timestamp) -> Option<&'static RegimeRules> {
         let clocks = self.clocks()?;
         let governing = match clocks.extension {
             Some(extension) if self.extended => extension.governing,
@@ -97,7 +97,7 @@ impl Claim<'_> {
     /// that date.
     #[must_use]
     pub fn received_on(&self) -> Date {
-        received_on(self.regimes, self.kind, self.received)
+        receipt_date(self.regimes, self.kind, self.received)
     }
 
     /// Whether only the day of receipt was entered. Such a request is stored as received in that day's last second under one of its laws.
@@ -126,7 +126,7 @@ impl Claim<'_> {
 }
 
 impl Due {
-    fn new(law: Option<&'static Rules>, deadline: Timestamp, now: Timestamp) -> Self {
+    fn new(law: Option<&'static RegimeRules>, deadline: Timestamp, now: Timestamp) -> Self {
         let zone = law.and_then(|law| zone(law.zones.ends_in));
         let zone = zone.unwrap_or(TimeZone::UTC);
         let (last, today) = (day_in(deadline, &zone), day_in(now, &zone));
@@ -175,12 +175,12 @@ fn day_in(at: Timestamp, zone: &TimeZone) -> Date {
 }
 
 /// Returns the jurisdiction's name in the form that follows "in".
-fn place(law: &Rules) -> &'static str {
+fn place(law: &RegimeRules) -> &'static str {
     match law.regime {
         Regime::EuGdpr => "the EU",
         Regime::UkGdpr => "the UK",
         // Drop the qualifier in parentheses.
-        _ => law.place.split(" (").next().unwrap_or(law.place),
+        _ => law.jurisdiction.split(" (").next().unwrap_or(law.jurisdiction),
     }
 }
 
@@ -206,7 +206,7 @@ mod tests {
 
     fn claim(regimes: &[String]) -> Claim<'_> {
         Claim {
-            kind: Kind::Deletion,
+            kind: PrivacyRequestKind::Deletion,
             regimes,
             received: at("2026-11-09T20:00:00Z"),
             extended: false,
@@ -217,7 +217,7 @@ mod tests {
     fn a_date_is_that_of_the_law_and_says_where() {
         let regimes = ["us-ca-ccpa".to_owned(), "us-va".to_owned()];
         let received = claim(&regimes).received;
-        let clocks = clocks(&[Regime::UsCaCcpa, Regime::UsVa], Kind::Deletion, received).unwrap();
+        let clocks = compute_deadlines(&[Regime::UsCaCcpa, Regime::UsVa], PrivacyRequestKind::Deletion, received).unwrap();
         let due = |now: &str| claim(&regimes).due(clocks.answer_by, at(now));
         let far = due("2026-12-01T12:00:00Z");
         assert_eq!((&*far.day, far.place), ("23 Dec 2026", Some("California")));

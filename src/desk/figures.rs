@@ -6,14 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use domicile_ledger::figures::{Disposition, RequestTally};
-use domicile_ledger::model::Kind;
+use domicile_ledger::model::PrivacyRequestKind;
 
 use crate::deeds;
 use crate::legacy_text::Labels;
 use crate::words;
 
 /// The request types, in column order.
-pub const KINDS: [Kind; 4] = [Kind::Deletion, Kind::Access, Kind::Correction, Kind::OptOut];
+pub const KINDS: [PrivacyRequestKind; 4] = [PrivacyRequestKind::Deletion, PrivacyRequestKind::Access, PrivacyRequestKind::Correction, PrivacyRequestKind::OptOut];
 
 /// The dispositions that call for a final response.
 const ANSWERS: [Disposition; 4] = [
@@ -133,7 +133,7 @@ impl Requests<'_> {
         })
     }
 
-    fn line(&self, label: impl Into<String>, figure: impl Fn(Kind) -> String) -> Line {
+    fn line(&self, label: impl Into<String>, figure: impl Fn(PrivacyRequestKind) -> String) -> Line {
         Line {
             label: label.into(),
             detail: false,
@@ -194,7 +194,7 @@ mod tests {
     fn tally(law: &str, answer: Disposition, days: u32, requests: u64) -> RequestTally {
         RequestTally {
             law: law.to_owned(),
-            kind: Kind::Deletion,
+            kind: PrivacyRequestKind::Deletion,
             disposition: answer,
             reason: None,
             grounds: Vec::new(),

@@ -4,7 +4,7 @@
 //! the pages use instead.
 
 use domicile_ledger::figures::Disposition;
-use domicile_ledger::model::{Channel, Kind};
+use domicile_ledger::model::{Channel, PrivacyRequestKind};
 
 use crate::{deeds, figures, register, words};
 
@@ -49,9 +49,9 @@ impl Labels {
 
     /// Returns the term for a request type.
     #[must_use]
-    pub fn kind(self, kind: Kind) -> String {
+    pub fn kind(self, kind: PrivacyRequestKind) -> String {
         match (self, kind) {
-            (Self::Legacy, Kind::Access) => "copy of their data".to_owned(),
+            (Self::Legacy, PrivacyRequestKind::Access) => "copy of their data".to_owned(),
             _ => kind.to_string(),
         }
     }

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use domicile_ledger::RequestView;
 use domicile_ledger::acts::{AuditEvent, Letter};
 use domicile_ledger::extension::extended_deadline;
-use domicile_ledger::model::{Kind, FinalOutcome, RequestState};
+use domicile_ledger::model::{PrivacyRequestKind, FinalOutcome, RequestState};
 use jiff::Timestamp;
 use jiff::civil::Date;
 
@@ -71,7 +71,7 @@ pub fn drafts(view: &RequestView, now: Timestamp) -> Vec<Draft> {
     let by = day(view, view.deadline());
     // Several laws forbid identity verification for opt-outs.
     let follow_up = match view.kind {
-        Kind::OptOut => "We will contact you if we need more information.",
+        PrivacyRequestKind::OptOut => "We will contact you if we need more information.",
         _ => "We will contact you if we need to verify your identity or need more information.",
     };
     let receipt = format!(
@@ -151,10 +151,10 @@ pub fn told_of_extension(deeds: &[AuditEvent], now: Timestamp) -> Timestamp {
 
 fn opening(view: &RequestView) -> String {
     let asked = match view.kind {
-        Kind::Deletion => "to delete your personal data",
-        Kind::Access => "for a copy of your personal data",
-        Kind::Correction => "to correct your personal data",
-        Kind::OptOut => "to stop selling or sharing your personal data",
+        PrivacyRequestKind::Deletion => "to delete your personal data",
+        PrivacyRequestKind::Access => "for a copy of your personal data",
+        PrivacyRequestKind::Correction => "to correct your personal data",
+        PrivacyRequestKind::OptOut => "to stop selling or sharing your personal data",
     };
     format!("On {}, you asked us {asked}.", written(received(view)))
 }
@@ -182,16 +182,16 @@ fn answer(view: &RequestView, now: Timestamp) -> Option<Draft> {
              another email address, phone number or account number, please send it to us and we will search again."
                 .to_owned(),
         ),
-        (RequestState::Closed, Kind::Deletion) => (&*kind, deleted(view)),
-        (RequestState::Closed, Kind::Access) => (
+        (RequestState::Closed, PrivacyRequestKind::Deletion) => (&*kind, deleted(view)),
+        (RequestState::Closed, PrivacyRequestKind::Access) => (
             &*kind,
             "We have provided you with a copy of your personal data.".to_owned(),
         ),
-        (RequestState::Closed, Kind::Correction) => (
+        (RequestState::Closed, PrivacyRequestKind::Correction) => (
             &*kind,
             "We have corrected your personal data as you requested.".to_owned(),
         ),
-        (RequestState::Closed, Kind::OptOut) => (
+        (RequestState::Closed, PrivacyRequestKind::OptOut) => (
             &*kind,
             "We have stopped selling and sharing your personal data.".to_owned(),
         ),
@@ -210,13 +210,13 @@ fn answer(view: &RequestView, now: Timestamp) -> Option<Draft> {
             "Our response does not include the following:\n{list}"
         ));
     }
-    let is_partial = omitted.is_some() || (view.kind == Kind::Deletion && kept(view).is_some());
+    let is_partial = omitted.is_some() || (view.kind == PrivacyRequestKind::Deletion && kept(view).is_some());
     let is_appealable = is_partial || view.state == RequestState::NobodyFound;
     if is_appealable {
         paragraphs.push(remedies::APPEAL.to_owned());
     }
     // Article 15(1)(f) GDPR requires every response to an access request to mention the right to complain.
-    if is_appealable || view.kind == Kind::Access {
+    if is_appealable || view.kind == PrivacyRequestKind::Access {
         paragraphs.push(remedies::complaint(&view.regimes));
     }
     let body = paragraphs.join("\n\n");

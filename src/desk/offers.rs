@@ -5,7 +5,7 @@
 
 use domicile_ledger::desk::{RequestDetails, TaskKind};
 use domicile_ledger::extension::extended_deadline;
-use domicile_ledger::model::{Evidence, Kind, RequestState};
+use domicile_ledger::model::{Evidence, PrivacyRequestKind, RequestState};
 use domicile_ledger::{RequestView, StepState, StepView};
 use jiff::Timestamp;
 
@@ -71,7 +71,7 @@ impl Offers {
     }
 }
 
-fn ends(kind: Kind, work: Option<TaskKind>, may: Permissions) -> Vec<End> {
+fn ends(kind: PrivacyRequestKind, work: Option<TaskKind>, may: Permissions) -> Vec<End> {
     let end = |outcome, label| End {
         deed: "close",
         outcome,
@@ -81,7 +81,7 @@ fn ends(kind: Kind, work: Option<TaskKind>, may: Permissions) -> Vec<End> {
         Some(TaskKind::ReviewNoMatch) if may.update => vec![end("", "Close as no match")],
         Some(TaskKind::ExecuteManually) if may.update => vec![
             match kind {
-                Kind::OptOut => end("done", "Mark opt-out as completed"),
+                PrivacyRequestKind::OptOut => end("done", "Mark opt-out as completed"),
                 _ => end("done", "Mark correction as completed"),
             },
             end("nobody-found", "Close as no match"),
@@ -129,7 +129,7 @@ fn is_untouched(view: &RequestView) -> bool {
         }
         _ => !step.settling,
     };
-    view.kind != Kind::Deletion || view.steps.iter().all(untouched)
+    view.kind != PrivacyRequestKind::Deletion || view.steps.iter().all(untouched)
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use domicile_api::rights_desk::RequestKind;
 use domicile_api::rights_workflow::Regime;
 use domicile_ledger::desk::{TaskList, TaskKind};
 use domicile_ledger::instances::{ReadResult, LedgerReader};
-use domicile_ledger::model::Kind;
+use domicile_ledger::model::PrivacyRequestKind;
 use domicile_ledger::workflow_file::Workflow;
 use domicile_ledger::{Ledger, WorkNotifier};
 use domicile_rights::gateway::api::archive::AT_A_TIME;
@@ -114,7 +114,7 @@ impl Desk {
 
     /// Returns whether a user other than the submitter must approve such a request. An empty `laws`
     /// stands for all of the workflow's laws.
-    pub(crate) fn takes_another(&self, kind: Kind, laws: &[Regime]) -> bool {
+    pub(crate) fn takes_another(&self, kind: PrivacyRequestKind, laws: &[Regime]) -> bool {
         self.rules.requires_two_person_approval(kind, laws)
     }
 

@@ -10,28 +10,28 @@ use domicile_api::rights_workflow::Regime;
 use domicile_ledger::StepState;
 use domicile_ledger::desk::{TASK_COUNT_LIMIT, RequestRow, RequestBlocker, TaskKind};
 use domicile_ledger::figures::Disposition;
-use domicile_ledger::model::{Channel, Kind, RequestState};
+use domicile_ledger::model::{Channel, PrivacyRequestKind, RequestState};
 use domicile_rules::deadlines::rules;
 use serde::Deserialize as _;
 use serde::de::value::{Error, StrDeserializer};
 
 #[must_use]
-pub fn kind(kind: Kind) -> &'static str {
+pub fn kind(kind: PrivacyRequestKind) -> &'static str {
     match kind {
-        Kind::Deletion => "Deletion",
-        Kind::Access => "Access",
-        Kind::Correction => "Correction",
-        Kind::OptOut => "Opt-out",
+        PrivacyRequestKind::Deletion => "Deletion",
+        PrivacyRequestKind::Access => "Access",
+        PrivacyRequestKind::Correction => "Correction",
+        PrivacyRequestKind::OptOut => "Opt-out",
     }
 }
 
 #[must_use]
-pub fn heading(kind: Kind) -> &'static str {
+pub fn heading(kind: PrivacyRequestKind) -> &'static str {
     match kind {
-        Kind::Deletion => "Deletion request",
-        Kind::Access => "Access request",
-        Kind::Correction => "Correction request",
-        Kind::OptOut => "Opt-out request",
+        PrivacyRequestKind::Deletion => "Deletion request",
+        PrivacyRequestKind::Access => "Access request",
+        PrivacyRequestKind::Correction => "Correction request",
+        PrivacyRequestKind::OptOut => "Opt-out request",
     }
 }
 
@@ -208,7 +208,7 @@ pub fn work(work: TaskKind) -> &'static str {
 
 /// Explains why a task exists and how to complete it.
 #[must_use]
-pub fn remedy(work: TaskKind, kind: Kind, targets: &[String]) -> String {
+pub fn remedy(work: TaskKind, kind: PrivacyRequestKind, targets: &[String]) -> String {
     match work {
         TaskKind::Approve => {
             "Verify the data subject's identity, then approve or deny the request. Processing starts only after approval, but \
@@ -221,7 +221,7 @@ pub fn remedy(work: TaskKind, kind: Kind, targets: &[String]) -> String {
              notify the data subject."
                 .to_owned()
         }
-        TaskKind::ExecuteManually if kind == Kind::OptOut => {
+        TaskKind::ExecuteManually if kind == PrivacyRequestKind::OptOut => {
             "Stop selling and sharing the data subject's personal data in every system that does so. Then mark the opt-out as \
              completed and notify the data subject.".to_owned()
         }

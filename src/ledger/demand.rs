@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use serde::Deserialize;
 
-use domicile_rules::scaling::{Doubt, Due, Lane, Pace, Reading};
+use domicile_rules::scaling::{BacklogError, DueSteps, TargetQueue, StepDuration, BacklogSample};
 use domicile_shared::postgres::{Session, sqlstate};
 
 const DEMAND_SQL: &str = "SELECT observer.demand()";
@@ -38,10 +38,10 @@ impl DemandClient {
     pub async fn read(
         &mut self,
         connect: impl Future<Output = Result<Session, &'static str>>,
-    ) -> Result<Reading, Doubt> {
+    ) -> Result<BacklogSample, BacklogError> {
         let result = tokio::time::timeout(QUERY_TIMEOUT, self.query(connect)).await;
-        let reading = result.unwrap_or(Err(Doubt::Unread(TIMED_OUT)));
-        if matches!(reading, Err(Doubt::Unread(_))) {
+        let reading = result.unwrap_or(Err(BacklogError::Unavailable(TIMED_OUT)));
+        if matches!(reading, Err(BacklogError::Unavailable(_))) {
             // Reconnect on the next read, because the primary may have moved.
             self.session = None;
         }
@@ -51,13 +51,13 @@ impl DemandClient {
     async fn query(
         &mut self,
         connect: impl Future<Output = Result<Session, &'static str>>,
-    ) -> Result<Reading, Doubt> {
+    ) -> Result<BacklogSample, BacklogError> {
         let session = match &self.session {
             Some(session) => session,
             None => {
-                let session = connect.await.map_err(Doubt::Unread)?;
+                let session = connect.await.map_err(BacklogError::Unavailable)?;
                 let listen_result = session.client.batch_execute("LISTEN rights_work").await;
-                listen_result.map_err(|_| Doubt::Unread("the connection failed"))?;
+                listen_result.map_err(|_| BacklogError::Unavailable("the connection failed"))?;
                 self.session.insert(session)
             }
         };
@@ -65,7 +65,7 @@ impl DemandClient {
         let row = session.client.query_one(DEMAND_SQL, &[]).await;
         self.last_latency = started_at.elapsed();
         let row = row.map_err(|error| {
-            Doubt::Unread(match sqlstate(&error).map(|c| c.code()) {
+            BacklogError::Unavailable(match sqlstate(&error).map(|c| c.code()) {
                 Some("42883" | "3F000") => {
                     "the ledger schema has not been created yet, or the store's instances still run an earlier release"
                 }
@@ -76,8 +76,8 @@ impl DemandClient {
         })?;
         let response = row.try_get::<_, Option<serde_json::Value>>(0);
         let response =
-            response.map_err(|_| Doubt::Impossible("the result of the backlog query is not JSON"))?;
-        parse_demand(response.ok_or(Doubt::Impossible("the backlog query returned NULL"))?)
+            response.map_err(|_| BacklogError::Inconsistent("the result of the backlog query is not JSON"))?;
+        parse_demand(response.ok_or(BacklogError::Inconsistent("the backlog query returned NULL"))?)
     }
 
     /// Waits until a request has been submitted since the last call, or the connection closes.
@@ -135,38 +135,38 @@ struct ServiceTimeResponse {
 }
 
 /// Parses and validates the result of `observer.demand()`.
-pub fn parse_demand(response: serde_json::Value) -> Result<Reading, Doubt> {
+pub fn parse_demand(response: serde_json::Value) -> Result<BacklogSample, BacklogError> {
     let response: DemandResponse = serde_json::from_value(response).map_err(|_| {
-        Doubt::Impossible("the result of the backlog query has a format that this release of Domicile cannot parse")
+        BacklogError::Inconsistent("the result of the backlog query has a format that this release of Domicile cannot parse")
     })?;
     if response.steps > MAX_PLAUSIBLE_STEPS {
-        return Err(Doubt::Impossible(
+        return Err(BacklogError::Inconsistent(
             "the backlog query returned an implausibly large number of steps",
         ));
     }
-    Ok(Reading {
+    Ok(BacklogSample {
         at: response.at,
-        ledger: response.ledger,
+        ledger_id: response.ledger,
         timeline: response.timeline,
-        steps: response.steps,
-        lanes: response.queues.into_iter().map(convert_queue).collect(),
-        busy: response.busy,
-        room: Some(response.room),
+        total_steps: response.steps,
+        queues: response.queues.into_iter().map(convert_queue).collect(),
+        busy_workers: response.busy,
+        connection_capacity: Some(response.room),
     })
 }
 
-fn convert_queue(queue: QueueResponse) -> Lane {
-    let due = queue.due.into_iter().map(|(by, steps)| Due { by, steps });
-    Lane {
+fn convert_queue(queue: QueueResponse) -> TargetQueue {
+    let due = queue.due.into_iter().map(|(by, steps)| DueSteps { deadline: by, steps });
+    TargetQueue {
         target: queue.target,
         regions: queue.regions,
         due: due.collect(),
         leased: queue.leased,
-        fresh: queue.fresh,
-        pace: queue.service_time.map(|p| Pace {
-            step: p.step,
+        recent_arrivals: queue.fresh,
+        step_duration: queue.service_time.map(|p| StepDuration {
+            mean: p.step,
             longest: p.longest,
         }),
-        held_up: queue.held_up,
+        target_failing: queue.held_up,
     }
 }

@@ -20,7 +20,7 @@ use super::filing::{decode_error, decode_json, variant_name};
 use super::instances::{ReadResult, LedgerReader, select_with_lsn};
 use super::pool::Query;
 use super::types::{Cursor, RequestView};
-use crate::model::{Channel, Kind, RequestState};
+use crate::model::{Channel, PrivacyRequestKind, RequestState};
 
 /// The number at which the counts of the task list stop.
 pub const TASK_COUNT_LIMIT: u32 = 1_000;
@@ -119,7 +119,7 @@ impl TaskKind {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct RequestRow {
     pub id: Uuid,
-    pub kind: Kind,
+    pub kind: PrivacyRequestKind,
     /// The applicable laws. Kept as strings, because a newer gateway may use a regime that this
     /// release does not know.
     pub regimes: Vec<String>,
@@ -247,7 +247,7 @@ pub struct OpenFilter {
     /// The states to include.
     pub states: Vec<RequestState>,
     /// If set, only requests of this kind.
-    pub kind: Option<Kind>,
+    pub kind: Option<PrivacyRequestKind>,
     /// If set, only requests whose deadline is before this time.
     pub due_before: Option<Timestamp>,
 }
@@ -264,7 +264,7 @@ pub struct Overview {
     /// Requests that await approval.
     pub awaiting_approval: u32,
     /// Open requests by type.
-    pub open_by_kind: BTreeMap<Kind, u32>,
+    pub open_by_kind: BTreeMap<PrivacyRequestKind, u32>,
     /// The trend, oldest week first. The last week is the current one.
     pub weeks: Vec<WeekCounts>,
     /// Whether the trend reached the limit. Any of its counts may then be too low.
@@ -351,7 +351,7 @@ impl LedgerReader {
     pub async fn list_closed(
         &self,
         states: &[RequestState],
-        kind: Option<Kind>,
+        kind: Option<PrivacyRequestKind>,
         before: Option<Cursor>,
         limit: u16,
     ) -> Result<ReadResult<Vec<RequestRow>>, LedgerError> {

@@ -4,7 +4,7 @@
 //! request.
 
 use domicile_api::rights_workflow::Regime;
-use domicile_rules::deadlines::{Clocks, clocks, extend};
+use domicile_rules::deadlines::{RequestDeadlines, clocks, extend_deadline};
 use jiff::Timestamp;
 use serde::Deserialize as _;
 use serde::de::value::{Error, StrDeserializer};
@@ -26,14 +26,14 @@ pub fn extended_deadline(
         })
     });
     let regimes: Vec<Regime> = regimes.collect::<Result<_, _>>()?;
-    let computed = clocks(&regimes, view.kind, view.received_at).map_err(|e| e.to_string())?;
-    let as_submitted = Clocks {
+    let computed = compute_deadlines(&regimes, view.kind, view.received_at).map_err(|e| e.to_string())?;
+    let as_submitted = RequestDeadlines {
         // The deadline that was promised to the data subject applies, even if this release would
         // compute another one.
         answer_by: view.answer_by,
         extended_to: None,
         ..computed
     };
-    let clocks = extend(&as_submitted, notified_at, now).map_err(|e| e.to_string())?;
-    Ok(clocks.deadline())
+    let clocks = extend_deadline(&as_submitted, notified_at, now).map_err(|e| e.to_string())?;
+    Ok(clocks.effective_deadline())
 }

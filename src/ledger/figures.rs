@@ -8,8 +8,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use domicile_api::rights_workflow::Regime;
-use domicile_rules::deadlines::regimes::ALL;
-use domicile_rules::deadlines::{Rules, clocks, rules, year, year_of};
+use domicile_rules::deadlines::regimes::ALL_REGIMES;
+use domicile_rules::deadlines::{RegimeRules, clocks, rules, year, year_at};
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::Value;
@@ -20,7 +20,7 @@ use super::Ledger;
 use super::error::LedgerError;
 use super::filing::{decode_error, decode_json};
 use super::pool::Query;
-use crate::model::{Channel, Kind};
+use crate::model::{Channel, PrivacyRequestKind};
 
 /// Has a long timeout because it reads every request of the year.
 const METRICS_QUERY: Query = Query {
@@ -58,9 +58,9 @@ impl ReportingYear {
     #[must_use]
     pub fn new(number: i16, regimes: &[Regime]) -> Option<Self> {
         let default_law = first_law(regimes);
-        let by_law = ALL.iter().map(|law| Some((law.id, year(law, number)?)));
+        let by_law = ALL_REGIMES.iter().map(|law| Some((law.id, calendar_year(law, number)?)));
         Some(Self {
-            overall: year(default_law, number)?,
+            overall: calendar_year(default_law, number)?,
             by_law: by_law.collect::<Option<_>>()?,
         })
     }
@@ -69,11 +69,11 @@ impl ReportingYear {
 /// Returns the current year under the workflow's first regime.
 #[must_use]
 pub fn current_year(regimes: &[Regime], now: Timestamp) -> i16 {
-    year_of(first_law(regimes), now)
+    year_at(first_law(regimes), now)
 }
 
-fn first_law(regimes: &[Regime]) -> &'static Rules {
-    regimes.first().map_or(ALL[0], |regime| rules(*regime))
+fn first_law(regimes: &[Regime]) -> &'static RegimeRules {
+    regimes.first().map_or(ALL_REGIMES[0], |regime| rules(*regime))
 }
 
 /// The outcome of a request, as yearly reports count it.
@@ -102,7 +102,7 @@ pub enum Disposition {
 pub struct RequestTally {
     /// The ID of the law, or empty for the totals across all laws.
     pub law: String,
-    pub kind: Kind,
+    pub kind: PrivacyRequestKind,
     #[serde(rename = "answer")] pub disposition: Disposition,
     /// For refused requests, the serialized [`RefusalReason`](crate::actions::RefusalReason).
     #[serde(default)]
@@ -140,10 +140,10 @@ impl TallyRow {
     /// Recomputes `late` by the deadline of the row's own law.
     fn into_tally(self) -> RequestTally {
         let mut tally = self.tally;
-        let law = ALL.iter().find(|law| law.id == tally.law);
+        let law = ALL_REGIMES.iter().find(|law| law.id == tally.law);
         if let (Some(law), Some(timing)) = (law, self.timing) {
             // A law that does not grant this right sets no deadline.
-            tally.late = clocks(&[law.regime], tally.kind, timing.received).is_ok_and(|clocks| {
+            tally.late = compute_deadlines(&[law.regime], tally.kind, timing.received).is_ok_and(|clocks| {
                 let extension = clocks.extension.filter(|_| timing.extended);
                 timing.answered > extension.map_or(clocks.answer_by, |e| e.to)
             });
@@ -156,7 +156,7 @@ impl TallyRow {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct RegisterEntry {
     pub id: Uuid,
-    pub kind: Kind,
+    pub kind: PrivacyRequestKind,
     /// The applicable laws.
     pub regimes: Vec<String>,
     pub channel: Channel,

@@ -12,7 +12,7 @@ use std::fmt;
 use uuid::Uuid;
 
 use domicile_api::rights_workflow::Regime;
-pub use domicile_rules::deadlines::Kind;
+pub use domicile_rules::deadlines::PrivacyRequestKind;
 
 /// The identifiers of a data subject, as a map from name to values. Each name has at least one
 /// value and no duplicates. For example, a data subject can have one customer number and two email
@@ -176,7 +176,7 @@ impl RequestState {
 pub struct Submission {
     /// A UUIDv7, assigned by the gateway.
     pub id: Uuid,
-    pub kind: Kind,
+    pub kind: PrivacyRequestKind,
     /// The applicable laws. Must not be empty.
     pub regimes: Vec<Regime>,
     pub identifiers: Identifiers,

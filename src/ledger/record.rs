@@ -9,8 +9,8 @@ use serde_json::Value;
 use tokio_postgres::Client;
 use tokio_postgres::types::{ToSql, Type};
 
-use domicile_rules::record::Head;
-use domicile_rules::record::file::{Entry, Signature};
+use domicile_rules::record::AuditLogHead;
+use domicile_rules::record::file::{ExportEntry, CheckpointSignature};
 use domicile_shared::postgres::{Session, sqlstate};
 
 use super::Ledger;
@@ -35,16 +35,16 @@ const DESK_READ_QUERY: Query = Query {
 impl Ledger {
     /// Returns the next page of entries after the sequence number `after`. An empty page marks the
     /// end.
-    pub async fn read_audit_log(&self, after: u64) -> Result<Vec<Entry>, LedgerError> {
+    pub async fn read_audit_log(&self, after: u64) -> Result<Vec<ExportEntry>, LedgerError> {
         self.query_audit_log(&GATEWAY_READ_QUERY, after).await
     }
 
     /// Like [`Self::read_audit_log`], for the desk's role.
-    pub async fn read_audit_log_for_desk(&self, after: u64) -> Result<Vec<Entry>, LedgerError> {
+    pub async fn read_audit_log_for_desk(&self, after: u64) -> Result<Vec<ExportEntry>, LedgerError> {
         self.query_audit_log(&DESK_READ_QUERY, after).await
     }
 
-    async fn query_audit_log(&self, query: &Query, after: u64) -> Result<Vec<Entry>, LedgerError> {
+    async fn query_audit_log(&self, query: &Query, after: u64) -> Result<Vec<ExportEntry>, LedgerError> {
         let after = i64::try_from(after).unwrap_or(i64::MAX);
         let rows = self.pool.query(query, &[&after, &PAGE_SIZE]).await?;
         decode_json(rows.first().ok_or_else(decode_error)?.try_get(0)?)
@@ -53,7 +53,7 @@ impl Ledger {
 
 /// Returns the head of the chain, and the hash and signature of the entry `last_signed` (0 if
 /// nothing was signed yet). Requires an observer session.
-pub async fn read_chain_head(session: &Session, last_signed: u64) -> Result<Head, &'static str> {
+pub async fn read_chain_head(session: &Session, last_signed: u64) -> Result<AuditLogHead, &'static str> {
     let last_signed = i64::try_from(last_signed).unwrap_or(i64::MAX);
     let _ = session.take_unreplicated();
     let params: [&(dyn ToSql + Sync); 1] = [&last_signed];
@@ -69,7 +69,7 @@ pub async fn read_chain_head(session: &Session, last_signed: u64) -> Result<Head
 pub async fn store_signature(
     session: &Session,
     number: u64,
-    signature: &Signature,
+    signature: &CheckpointSignature,
 ) -> Result<(), &'static str> {
     let number = i64::try_from(number).unwrap_or(i64::MAX);
     let signature = serde_json::to_value(signature).map_err(|_| UNEXPECTED_FORMAT)?;

@@ -9,7 +9,7 @@ use jiff::civil::Date;
 use serde::Deserialize;
 use uuid::Uuid;
 
-use crate::model::{Acceptance, Channel, Evidence, Finding, Kind, Omission, FinalOutcome, RequestState};
+use crate::model::{Acceptance, Channel, Evidence, Finding, PrivacyRequestKind, Omission, FinalOutcome, RequestState};
 use domicile_api::rights_workflow::Regime;
 
 /// An HMAC-SHA256 under the workflow's hash key.
@@ -21,7 +21,7 @@ pub type KeyedHash = [u8; 32];
 pub struct EncryptedSubmission {
     /// A UUIDv7.
     pub id: Uuid,
-    pub kind: Kind,
+    pub kind: PrivacyRequestKind,
     /// The applicable laws.
     pub regimes: Vec<Regime>,
     pub channel: Channel,
@@ -216,7 +216,7 @@ pub enum StoreChunkResult {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct RequestView {
     pub id: Uuid,
-    pub kind: Kind,
+    pub kind: PrivacyRequestKind,
     /// The applicable laws. Kept as strings, because a newer gateway may use a regime that this
     /// release does not know.
     pub regimes: Vec<String>,
@@ -280,7 +280,7 @@ pub struct Cursor {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestSummary {
     pub id: Uuid,
-    pub kind: Kind,
+    pub kind: PrivacyRequestKind,
     /// The applicable laws. Kept as strings, because a newer gateway may use a regime that this
     /// release does not know.
     pub regimes: Vec<String>,
@@ -333,7 +333,7 @@ pub struct ClaimedStep {
     pub lease: Lease,
     /// When the lease expires, by the ledger's clock.
     pub leased_until: Timestamp,
-    pub kind: Kind,
+    pub kind: PrivacyRequestKind,
     pub received_at: Timestamp,
     /// When the request was submitted, by the ledger's clock.
     pub submitted_at: Timestamp,
@@ -427,7 +427,7 @@ pub struct RequestCount {
 /// Counts of the open requests of one kind and state.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct KindCount {
-    pub kind: Kind,
+    pub kind: PrivacyRequestKind,
     pub state: RequestState,
     pub count: u64,
     /// The number of requests that are past their deadline.
@@ -563,7 +563,7 @@ impl LedgerCounts {
         let manual = self
             .non_erasures
             .iter()
-            .filter(|o| o.state == RequestState::InReview && o.kind.is_by_hand())
+            .filter(|o| o.state == RequestState::InReview && o.kind.is_manual())
             .map(|o| o.count);
         let other_causes = manual.sum::<u64>().saturating_add(self.held);
         in_review.sum::<u64>().saturating_sub(other_causes)

@@ -15,12 +15,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
-use crate::model::Kind;
+use crate::model::PrivacyRequestKind;
 use domicile_api::rights_desk::RequestKind;
 use domicile_api::rights_targets::{self, TableErasure};
 use domicile_api::rights_workflow::{AcceptedOmission, NobodyFound, Regime};
 use domicile_api::schema_pattern::SchemaPattern;
-use domicile_rules::deadlines::needs_approval_allowed;
+use domicile_rules::deadlines::may_require_approval;
 use domicile_shared::postgres::StoreDatabase;
 
 pub use domicile_api::rights_targets::{KafkaCluster, ObjectStore, Service};
@@ -102,19 +102,19 @@ impl Workflow {
     /// Returns whether another user must approve such a request when a staff member submits it.
     /// Empty `regimes` means all of the workflow's.
     #[must_use]
-    pub fn requires_two_person_approval(&self, kind: Kind, regimes: &[Regime]) -> bool {
+    pub fn requires_two_person_approval(&self, kind: PrivacyRequestKind, regimes: &[Regime]) -> bool {
         let listed = self.second_person.contains(&match kind {
-            Kind::Deletion => RequestKind::Deletion,
-            Kind::Access => RequestKind::Access,
-            Kind::Correction => RequestKind::Correction,
-            Kind::OptOut => RequestKind::OptOut,
+            PrivacyRequestKind::Deletion => RequestKind::Deletion,
+            PrivacyRequestKind::Access => RequestKind::Access,
+            PrivacyRequestKind::Correction => RequestKind::Correction,
+            PrivacyRequestKind::OptOut => RequestKind::OptOut,
         });
         let regimes = if regimes.is_empty() {
             &self.regimes
         } else {
             regimes
         };
-        listed && needs_approval_allowed(regimes, kind)
+        listed && may_require_approval(regimes, kind)
     }
 
     /// Serializes the workflow as `workflow.json`.

@@ -8,29 +8,29 @@ use jiff_1::civil::DateTime;
 /// Returns the latest occurrence at or before `now`, or `None` if there is none. Fails with a
 /// user-facing message if the schedule is invalid.
 pub fn last_due(schedule: &str, now: Timestamp) -> Result<Option<Timestamp>, String> {
-    let cron = understand(schedule)?;
-    let found = cron.find_previous_occurrence(&civil(now)?, true);
-    Ok(found.ok().and_then(timestamp))
+    let cron = parse_schedule(schedule)?;
+    let found = cron.find_previous_occurrence(&to_civil(now)?, true);
+    Ok(found.ok().and_then(to_timestamp))
 }
 
 /// Returns the first occurrence after `now`. Fails like [`last_due`].
 pub fn next_due(schedule: &str, now: Timestamp) -> Result<Option<Timestamp>, String> {
-    let cron = understand(schedule)?;
-    let found = cron.find_next_occurrence(&civil(now)?, false);
-    Ok(found.ok().and_then(timestamp))
+    let cron = parse_schedule(schedule)?;
+    let found = cron.find_next_occurrence(&to_civil(now)?, false);
+    Ok(found.ok().and_then(to_timestamp))
 }
 
 /// Returns the longest interval between the next 40 occurrences, rounded up to whole days and at
 /// least one. Fails like [`last_due`].
-pub fn longest_pause(schedule: &str, now: Timestamp) -> Result<u32, String> {
-    const LOOKED_AT: usize = 40;
+pub fn longest_interval_days(schedule: &str, now: Timestamp) -> Result<u32, String> {
+    const OCCURRENCES_TO_CHECK: usize = 40;
     let (mut at, mut longest) = (now, SignedDuration::from_hours(24));
-    for nth in 0..LOOKED_AT {
+    for index in 0..OCCURRENCES_TO_CHECK {
         let Some(next) = next_due(schedule, at)? else {
             break;
         };
         // Skip the first interval, which started before `now`.
-        if nth > 0 {
+        if index > 0 {
             longest = longest.max(next.duration_since(at));
         }
         at = next;
@@ -48,38 +48,38 @@ const FIELDS: [(&str, &str); 5] = [
     ("day of the week", "0 to 7, or SUN to SAT"),
 ];
 
-fn understand(schedule: &str) -> Result<Cron, String> {
-    schedule.parse::<Cron>().map_err(|why| {
-        let why = fault(schedule).unwrap_or_else(|| why.to_string());
-        format!("invalid cron schedule \"{schedule}\": {why}. For example, \"0 2 * * *\" runs daily at 02:00 UTC")
+fn parse_schedule(schedule: &str) -> Result<Cron, String> {
+    schedule.parse::<Cron>().map_err(|error| {
+        let error = describe_invalid_field(schedule).unwrap_or_else(|| error.to_string());
+        format!("invalid cron schedule \"{schedule}\": {error}. For example, \"0 2 * * *\" runs daily at 02:00 UTC")
     })
 }
 
 /// Describes the first invalid field, which it finds by parsing each field on its own.
-fn fault(schedule: &str) -> Option<String> {
+fn describe_invalid_field(schedule: &str) -> Option<String> {
     let fields: Vec<&str> = schedule.split_whitespace().collect();
     if fields.len() != FIELDS.len() {
         return None;
     }
-    let wrong = fields.iter().enumerate().find(|(nth, field)| {
-        let mut alone = ["*"; FIELDS.len()];
-        if let Some(place) = alone.get_mut(*nth) {
-            *place = field;
+    let invalid = fields.iter().enumerate().find(|(index, field)| {
+        let mut isolated = ["*"; FIELDS.len()];
+        if let Some(slot) = isolated.get_mut(*index) {
+            *slot = field;
         }
-        alone.join(" ").parse::<Cron>().is_err()
+        isolated.join(" ").parse::<Cron>().is_err()
     });
-    let (nth, field) = wrong?;
-    let (what, range) = FIELDS.get(nth)?;
-    Some(format!("{field} is not a valid {what} ({range})"))
+    let (index, field) = invalid?;
+    let (name, range) = FIELDS.get(index)?;
+    Some(format!("{field} is not a valid {name} ({range})"))
 }
 
-fn civil(at: Timestamp) -> Result<DateTime, String> {
+fn to_civil(at: Timestamp) -> Result<DateTime, String> {
     let text = at.strftime("%Y-%m-%dT%H:%M:%S").to_string();
     text.parse()
         .map_err(|_| "failed to evaluate the schedule: the time is out of range".to_owned())
 }
 
-fn timestamp(at: DateTime) -> Option<Timestamp> {
+fn to_timestamp(at: DateTime) -> Option<Timestamp> {
     format!("{at}Z").parse().ok()
 }
 
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn schedules_are_crons_in_utc() {
+    fn evaluates_cron_schedules_in_utc() {
         let at = |text: &str| text.parse::<Timestamp>().unwrap();
         let now = at("2026-11-22T09:41:10.5Z");
         for (schedule, last, next) in [
@@ -120,17 +120,17 @@ mod tests {
             ("0 2 * * 1,4", 4),
             ("@weekly", 7),
         ] {
-            assert_eq!(longest_pause(schedule, now), Ok(days), "{schedule}");
+            assert_eq!(longest_interval_days(schedule, now), Ok(days), "{schedule}");
         }
-        for (schedule, said) in [
+        for (schedule, expected) in [
             ("99 * * * *", "99 is not a valid minute (0 to 59)"),
             ("0 25 * * *", "25 is not a valid hour (0 to 23)"),
             ("0 2 * 13 *", "13 is not a valid month"),
             ("0 2 * * 1-9", "1-9 is not a valid day of the week"),
             ("0 2 * *", "runs daily at 02:00 UTC"),
         ] {
-            let why = last_due(schedule, now).unwrap_err();
-            assert!(why.contains(said), "{why}");
+            let error = last_due(schedule, now).unwrap_err();
+            assert!(error.contains(expected), "{error}");
         }
     }
 }

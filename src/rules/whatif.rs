@@ -15,143 +15,143 @@ pub type Voter = String;
 
 /// Returns the instance name of a voter ID.
 #[must_use]
-pub fn instance_of(voter: &str) -> &str {
+pub fn instance_name(voter: &str) -> &str {
     voter.split_once('/').map_or(voter, |(name, _)| name)
 }
 
 /// The predicted state of a store after a failure.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Forecast {
-    Stays(Commits),
+pub enum FailureForecast {
+    PrimarySurvives(CommitStatus),
     /// One of these voters is elected. The most likely one is first.
-    Elects(Vec<Voter>, Commits),
+    Failover(Vec<Voter>, CommitStatus),
     /// The store has no primary until some voters return.
-    Down {
-        why: String,
+    Unavailable {
+        reason: String,
         /// Whether the survivors may lack acknowledged commits.
-        blind: bool,
+        may_lose_commits: bool,
     },
 }
 
 /// Whether commits would be acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Commits {
-    GoOn,
+pub enum CommitStatus {
+    Acknowledged,
     /// Commits wait for this many more standbys.
-    Wait(usize),
+    Blocked(usize),
 }
 
 /// Converts the quorum configuration in a store's status to the failover protocol's type. Returns
 /// `None` if the store has no primary yet.
 #[must_use]
-pub fn configuration(store: &PrivacyDataStore) -> Option<Configuration<Voter>> {
-    let agreed = store.status.as_ref()?.configuration.as_ref()?;
+pub fn quorum_configuration(store: &PrivacyDataStore) -> Option<Configuration<Voter>> {
+    let config = store.status.as_ref()?.configuration.as_ref()?;
     let set = |names: &[String]| names.iter().cloned().collect::<BTreeSet<_>>();
     Some(Configuration {
-        term: agreed.term.unsigned_abs(),
-        version: agreed.version.unsigned_abs(),
-        primary: agreed.primary.clone()?,
-        voters: set(&agreed.voters),
-        witness: agreed.witness.clone(),
+        term: config.term.unsigned_abs(),
+        version: config.version.unsigned_abs(),
+        primary: config.primary.clone()?,
+        voters: set(&config.voters),
+        witness: config.witness.clone(),
         sync: SyncQuorum {
-            members: set(&agreed.sync_members),
-            acks: usize::try_from(agreed.acks).unwrap_or(0),
+            members: set(&config.sync_members),
+            acks: usize::try_from(config.acks).unwrap_or(0),
         },
         durability: match store.spec.durability {
             Wished::Required => Durability::Required,
             Wished::Preferred => Durability::Preferred,
         },
-        may_be_primary: set(&agreed.may_be_primary),
+        may_be_primary: set(&config.may_be_primary),
     })
 }
 
 /// Returns the voters that are ready and not fenced. If the store is not `serving`, instances that
 /// report a running role count too. The witness is assumed to be healthy.
 #[must_use]
-pub fn well(
+pub fn healthy_voters(
     configuration: &Configuration<Voter>,
     instances: &[InstanceStatus],
     serving: bool,
 ) -> BTreeSet<Voter> {
-    let is_well = |voter: &Voter| {
-        let name = instance_of(voter);
+    let is_healthy = |voter: &Voter| {
+        let name = instance_name(voter);
         let Some(entry) = instances.iter().find(|i| i.name == name) else {
             return false;
         };
         // The same instance with a different volume is a different voter.
-        let same = entry
+        let same_volume = entry
             .id
             .as_ref()
             .is_none_or(|id| *voter == format!("{name}/{id}"));
-        let there = matches!(
+        let is_running = matches!(
             entry.role,
             Some(InstanceRole::Starting | InstanceRole::Standby | InstanceRole::Primary)
         );
-        same && entry.fenced != Some(true) && (entry.ready == Some(true) || (!serving && there))
+        same_volume && entry.fenced != Some(true) && (entry.ready == Some(true) || (!serving && is_running))
     };
     configuration
         .voters
         .iter()
-        .filter(|v| configuration.witness.as_ref() == Some(*v) || is_well(v))
+        .filter(|v| configuration.witness.as_ref() == Some(*v) || is_healthy(v))
         .cloned()
         .collect()
 }
 
 /// Predicts the outcome if the voters in `dead` fail simultaneously and do not return.
 #[must_use]
-pub fn what_if(
+pub fn predict_failure(
     configuration: &Configuration<Voter>,
-    well: &BTreeSet<Voter>,
+    healthy: &BTreeSet<Voter>,
     dead: &BTreeSet<Voter>,
-) -> Forecast {
-    let left: BTreeSet<Voter> = well.difference(dead).cloned().collect();
+) -> FailureForecast {
+    let survivors: BTreeSet<Voter> = healthy.difference(dead).cloned().collect();
     let voters = configuration.voters.len();
-    let count = configuration.voters.intersection(&left).count();
+    let count = configuration.voters.intersection(&survivors).count();
     let primary = &configuration.primary;
-    let knows = left.contains(primary);
-    let heard = configuration.sync.members.intersection(&left).count();
-    let enough = configuration.sync.read_quorum().is_some_and(|q| heard >= q);
-    let blind = !knows && !enough;
-    if !configuration.is_majority(&left) {
-        let why = format!("only {count} of {voters} voters would remain, which is not a majority");
-        return Forecast::Down { why, blind };
+    let primary_survives = survivors.contains(primary);
+    let sync_survivors = configuration.sync.members.intersection(&survivors).count();
+    let has_sync_quorum = configuration.sync.read_quorum().is_some_and(|q| sync_survivors >= q);
+    let may_lose_commits = !primary_survives && !has_sync_quorum;
+    if !configuration.is_majority(&survivors) {
+        let reason = format!("only {count} of {voters} voters would remain, which is not a majority");
+        return FailureForecast::Unavailable { reason, may_lose_commits };
     }
-    let copies: Vec<&Voter> = configuration
+    let instances: Vec<&Voter> = configuration
         .data_voters()
-        .filter(|v| left.contains(*v))
+        .filter(|v| survivors.contains(*v))
         .collect();
     let commits = |standbys: usize| {
         let acks = configuration.required_acks(standbys);
         if standbys >= acks {
-            Commits::GoOn
+            CommitStatus::Acknowledged
         } else {
-            Commits::Wait(acks - standbys)
+            CommitStatus::Blocked(acks - standbys)
         }
     };
-    if knows {
-        return Forecast::Stays(commits(copies.len().saturating_sub(1)));
+    if primary_survives {
+        return FailureForecast::PrimarySurvives(commits(instances.len().saturating_sub(1)));
     }
-    if !enough {
-        let why = match configuration.sync.read_quorum() {
+    if !has_sync_quorum {
+        let reason = match configuration.sync.read_quorum() {
             None => "only the primary is guaranteed to have every acknowledged commit".to_owned(),
             Some(needed) => format!(
-                "too few synchronous standbys would remain to recover every acknowledged commit ({needed} required, {heard} remaining)"
+                "too few synchronous standbys would remain to recover every acknowledged commit ({needed} required, {sync_survivors} remaining)"
             ),
         };
-        return Forecast::Down { why, blind };
+        return FailureForecast::Unavailable { reason, may_lose_commits };
     }
-    let mut candidates: Vec<Voter> = copies
+    let mut candidates: Vec<Voter> = instances
         .iter()
         .filter(|v| configuration.may_be_primary.contains(**v))
         .map(|v| (*v).clone())
         .collect();
     if candidates.is_empty() {
-        let why = "no remaining instance is eligible for promotion".to_owned();
-        return Forecast::Down { why, blind };
+        let reason = "no remaining instance is eligible for promotion".to_owned();
+        return FailureForecast::Unavailable { reason, may_lose_commits };
     }
     // Synchronous standbys come first, because the others would have to catch up from them.
     candidates.sort_by_key(|v| (!configuration.sync.members.contains(v), v.clone()));
-    Forecast::Elects(candidates, commits(copies.len().saturating_sub(1)))
+    FailureForecast::Failover(candidates, commits(instances.len().saturating_sub(1)))
 }
 
 #[cfg(test)]
@@ -159,11 +159,11 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn set(of: &[&str]) -> BTreeSet<Voter> {
-        of.iter().map(|s| (*s).to_owned()).collect()
+    fn set(names: &[&str]) -> BTreeSet<Voter> {
+        names.iter().map(|s| (*s).to_owned()).collect()
     }
 
-    fn three(durability: Durability) -> Configuration<Voter> {
+    fn three_voters(durability: Durability) -> Configuration<Voter> {
         Configuration {
             term: 2,
             version: 1,
@@ -180,43 +180,43 @@ mod tests {
     }
 
     #[test]
-    fn three_copies_survive_any_one() {
-        let c = three(Durability::Required);
+    fn three_instances_survive_any_single_failure() {
+        let c = three_voters(Durability::Required);
         let all = set(&["a", "b", "c"]);
         assert_eq!(
-            what_if(&c, &all, &set(&["c"])),
-            Forecast::Stays(Commits::GoOn)
+            predict_failure(&c, &all, &set(&["c"])),
+            FailureForecast::PrimarySurvives(CommitStatus::Acknowledged)
         );
         assert_eq!(
-            what_if(&c, &all, &set(&["a"])),
-            Forecast::Elects(vec!["b".into()], Commits::GoOn)
+            predict_failure(&c, &all, &set(&["a"])),
+            FailureForecast::Failover(vec!["b".into()], CommitStatus::Acknowledged)
         );
         assert!(matches!(
-            what_if(&c, &all, &set(&["a", "b"])),
-            Forecast::Down { blind: true, .. }
+            predict_failure(&c, &all, &set(&["a", "b"])),
+            FailureForecast::Unavailable { may_lose_commits: true, .. }
         ));
         assert!(matches!(
-            what_if(&c, &all, &set(&["b", "c"])),
-            Forecast::Down { blind: false, .. }
+            predict_failure(&c, &all, &set(&["b", "c"])),
+            FailureForecast::Unavailable { may_lose_commits: false, .. }
         ));
     }
 
     #[test]
-    fn nobody_is_elected_where_none_may_be() {
-        let mut c = three(Durability::Required);
+    fn no_failover_without_eligible_instance() {
+        let mut c = three_voters(Durability::Required);
         c.may_be_primary = set(&["a"]);
-        let outcome = what_if(&c, &set(&["a", "b", "c"]), &set(&["a"]));
-        let Forecast::Down { why, blind } = outcome else {
+        let outcome = predict_failure(&c, &set(&["a", "b", "c"]), &set(&["a"]));
+        let FailureForecast::Unavailable { reason, may_lose_commits } = outcome else {
             panic!("{outcome:?}")
         };
         assert_eq!(
-            (why.as_str(), blind),
+            (reason.as_str(), may_lose_commits),
             ("no remaining instance is eligible for promotion", false)
         );
     }
 
     #[test]
-    fn two_with_a_witness_elect_and_wait_under_required() {
+    fn two_instances_with_witness_block_under_required() {
         let two = |durability| Configuration {
             voters: set(&["a", "b", "w"]),
             witness: Some("w".into()),
@@ -224,47 +224,47 @@ mod tests {
                 members: set(&["b"]),
                 acks: 1,
             },
-            ..three(durability)
+            ..three_voters(durability)
         };
         let (all, dead) = (set(&["a", "b", "w"]), set(&["a"]));
-        let elects = |commits| Forecast::Elects(vec!["b".into()], commits);
+        let elects = |commits| FailureForecast::Failover(vec!["b".into()], commits);
         assert_eq!(
-            what_if(&two(Durability::Required), &all, &dead),
-            elects(Commits::Wait(1))
+            predict_failure(&two(Durability::Required), &all, &dead),
+            elects(CommitStatus::Blocked(1))
         );
         assert_eq!(
-            what_if(&two(Durability::Preferred), &all, &dead),
-            elects(Commits::GoOn)
+            predict_failure(&two(Durability::Preferred), &all, &dead),
+            elects(CommitStatus::Acknowledged)
         );
         // Under `Preferred` with no synchronous standby, only the primary has every commit.
-        let mut alone = two(Durability::Preferred);
-        alone.sync = SyncQuorum::default();
+        let mut no_sync_standby = two(Durability::Preferred);
+        no_sync_standby.sync = SyncQuorum::default();
         assert!(matches!(
-            what_if(&alone, &all, &dead),
-            Forecast::Down { blind: true, .. }
+            predict_failure(&no_sync_standby, &all, &dead),
+            FailureForecast::Unavailable { may_lose_commits: true, .. }
         ));
     }
 
     const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
-    fn some() -> impl Strategy<Value = BTreeSet<Voter>> {
+    fn any_voters() -> impl Strategy<Value = BTreeSet<Voter>> {
         proptest::sample::subsequence(&NAMES[..], 0..=6).prop_map(|v| set(&v))
     }
 
-    fn configurations() -> impl Strategy<Value = Configuration<Voter>> {
+    fn any_configuration() -> impl Strategy<Value = Configuration<Voter>> {
         let voters = proptest::sample::subsequence(&NAMES[..], 1..=6);
-        let rest = (some(), some(), 0usize..4, any::<bool>(), any::<bool>());
-        (voters, rest).prop_map(|(voters, (members, may, acks, required, witness))| {
+        let rest = (any_voters(), any_voters(), 0usize..4, any::<bool>(), any::<bool>());
+        (voters, rest).prop_map(|(voters, (members, eligible, acks, required, witness))| {
             let voters = set(&voters);
             let primary = voters.first().cloned().unwrap();
             let witness = voters.last().cloned().filter(|w| witness && *w != primary);
-            let data = |s: &BTreeSet<Voter>| -> BTreeSet<Voter> {
+            let without_witness = |s: &BTreeSet<Voter>| -> BTreeSet<Voter> {
                 s.intersection(&voters)
                     .filter(|v| Some(*v) != witness.as_ref())
                     .cloned()
                     .collect()
             };
-            let mut members = data(&members);
+            let mut members = without_witness(&members);
             members.remove(&primary);
             let durability = if required {
                 Durability::Required
@@ -275,7 +275,7 @@ mod tests {
                 term: 2,
                 version: 1,
                 sync: SyncQuorum { members, acks },
-                may_be_primary: data(&may),
+                may_be_primary: without_witness(&eligible),
                 primary,
                 voters,
                 witness,
@@ -288,16 +288,16 @@ mod tests {
         /// If a failover is predicted, every set of standbys that could have acknowledged a commit
         /// includes a survivor.
         #[test]
-        fn an_election_knows_every_acknowledged_commit(c in configurations(), well in some(), dead in some(), acked in some()) {
-            if let Forecast::Elects(candidates, _) = what_if(&c, &well, &dead) {
-                let left: BTreeSet<Voter> = well.difference(&dead).cloned().collect();
-                let by: BTreeSet<Voter> = acked.intersection(&c.sync.members).cloned().collect();
-                if c.sync.acks > 0 && c.sync.is_satisfied_by(&by) {
-                    prop_assert!(by.intersection(&left).next().is_some());
+        fn failover_preserves_every_acknowledged_commit(c in any_configuration(), healthy in any_voters(), dead in any_voters(), acked in any_voters()) {
+            if let FailureForecast::Failover(candidates, _) = predict_failure(&c, &healthy, &dead) {
+                let survivors: BTreeSet<Voter> = healthy.difference(&dead).cloned().collect();
+                let acked_by: BTreeSet<Voter> = acked.intersection(&c.sync.members).cloned().collect();
+                if c.sync.acks > 0 && c.sync.is_satisfied_by(&acked_by) {
+                    prop_assert!(acked_by.intersection(&survivors).next().is_some());
                 }
-                prop_assert!(c.is_majority(&left));
+                prop_assert!(c.is_majority(&survivors));
                 for candidate in candidates {
-                    prop_assert!(left.contains(&candidate) && c.may_be_primary.contains(&candidate));
+                    prop_assert!(survivors.contains(&candidate) && c.may_be_primary.contains(&candidate));
                     prop_assert!(c.witness.as_ref() != Some(&candidate));
                 }
             }
@@ -305,27 +305,27 @@ mod tests {
 
         /// Also checks that a minority never serves.
         #[test]
-        fn it_only_gets_worse(c in configurations(), well in some(), dead in some(), more in some()) {
-            let before = what_if(&c, &well, &dead);
+        fn more_failures_never_restore_availability(c in any_configuration(), healthy in any_voters(), dead in any_voters(), more in any_voters()) {
+            let before = predict_failure(&c, &healthy, &dead);
             let dead: BTreeSet<Voter> = dead.union(&more).cloned().collect();
-            let after = what_if(&c, &well, &dead);
-            if matches!(before, Forecast::Down { .. }) {
-                prop_assert!(matches!(after, Forecast::Down { .. }), "{:?} then {:?}", before, after);
+            let after = predict_failure(&c, &healthy, &dead);
+            if matches!(before, FailureForecast::Unavailable { .. }) {
+                prop_assert!(matches!(after, FailureForecast::Unavailable { .. }), "{:?} then {:?}", before, after);
             }
-            if !matches!(after, Forecast::Down { .. }) {
-                let left: BTreeSet<Voter> = well.difference(&dead).cloned().collect();
-                prop_assert!(c.is_majority(&left));
+            if !matches!(after, FailureForecast::Unavailable { .. }) {
+                let survivors: BTreeSet<Voter> = healthy.difference(&dead).cloned().collect();
+                prop_assert!(c.is_majority(&survivors));
             }
         }
 
         /// Under `Required`, commits continue only if enough standbys remain to flush them.
         #[test]
-        fn required_never_acknowledges_with_too_few(c in configurations(), well in some(), dead in some()) {
+        fn required_never_acknowledges_with_too_few(c in any_configuration(), healthy in any_voters(), dead in any_voters()) {
             if c.durability == Durability::Required
-                && let Forecast::Stays(Commits::GoOn) | Forecast::Elects(_, Commits::GoOn) = what_if(&c, &well, &dead)
+                && let FailureForecast::PrimarySurvives(CommitStatus::Acknowledged) | FailureForecast::Failover(_, CommitStatus::Acknowledged) = predict_failure(&c, &healthy, &dead)
             {
-                let copies = c.data_voters().filter(|v| well.contains(*v) && !dead.contains(*v)).count();
-                prop_assert!(copies > (c.data_voters().count() / 2).max(1));
+                let instances = c.data_voters().filter(|v| healthy.contains(*v) && !dead.contains(*v)).count();
+                prop_assert!(instances > (c.data_voters().count() / 2).max(1));
             }
         }
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
-use domicile_rules::deadlines::rules::Kind;
+use domicile_rules::deadlines::rules::PrivacyRequestKind;
 use unicode_normalization::UnicodeNormalization as _;
 
 use crate::Understood;
@@ -25,42 +25,42 @@ const MAX_LISTED_WORDS: usize = 4;
 ///
 /// A stem must not also match unrelated text that is common in this column, such as "forgot",
 /// "cancellation" or "wissen" (German for "to know").
-const STEMS: [(Kind, &str); 4] = [
+const STEMS: [(PrivacyRequestKind, &str); 4] = [
     (
-        Kind::Deletion,
+        PrivacyRequestKind::Deletion,
         "rtbf delet eras forgetme tobeforgotten losch datenlosch kontolosch entfern vergessenwerden effac droitaloubli supprimer \
          suppressiondesdonnees supres suprim borra elimin cancellazion cancellare oblio verwijder wistgegevens gegevenswissen \
          vergetelheid vergetenteworden exclusao excluir apag esquecim usun skasow slett radera slette poista 削除 删除 刪除 삭제 удал",
     ),
     (
-        Kind::Access,
+        PrivacyRequestKind::Access,
         "access auskunft selbstauskunft datenauskunft acces accesso inzage dostep innsyn indsigt registerutdrag copyof copyofdata \
          datenkopie kopie righttoknow requesttoknow dsar portabilit portabilid \
          datenubertragbar 開示 访问 查阅 열람 доступ",
     ),
     (
-        Kind::Correction,
+        PrivacyRequestKind::Correction,
         "correct rectif berichtig datenberichtig korrektur korrig rettif corregir correg corrig rettelse sprostow rattelse 訂正 更正 \
          정정 исправ",
     ),
     (
-        Kind::OptOut,
+        PrivacyRequestKind::OptOut,
         "optout donotsell dontsell dontshare donotshare nosell widerspr werbewiderspr oppos object bezwaar sprzeciw optar 利用停止 退出",
     ),
 ];
 /// Labels that name a type only as the whole text: "SAR" also begins "Sarah", and "know" occurs in any sentence.
-const EXACT_LABELS: [(Kind, &str); 2] = [
+const EXACT_LABELS: [(PrivacyRequestKind, &str); 2] = [
     (
-        Kind::Access,
+        PrivacyRequestKind::Access,
         "sar sarrequest know inforequest informationrequest requestforinformation",
     ),
-    (Kind::Correction, "updatedata dataupdate updatemydata"),
+    (PrivacyRequestKind::Correction, "updatedata dataupdate updatemydata"),
 ];
 /// Negation words. They prevent a match for every request type except opt-out ("Do not sell").
 const NOT: &str = "not no don dont never nicht kein keine keinen nie ne pas non jamais nunca niet geen nao nie ej inte ikke ei не";
 
 /// [`STEMS`] in normalized form, computed once because every row is compared with them.
-static PLAIN: LazyLock<Vec<(Kind, Vec<String>)>> = LazyLock::new(|| {
+static PLAIN: LazyLock<Vec<(PrivacyRequestKind, Vec<String>)>> = LazyLock::new(|| {
     let all = STEMS.iter();
     all.map(|(kind, stems)| (*kind, stems.split_ascii_whitespace().map(plain).collect()))
         .collect()
@@ -85,7 +85,7 @@ fn is_unspaced(stem: &str) -> bool {
 ///
 /// `overrides` holds the user's mappings from labels to types, which take precedence.
 #[must_use]
-pub fn kind(text: &str, own: &[(String, Kind)]) -> Option<Kind> {
+pub fn kind(text: &str, own: &[(String, PrivacyRequestKind)]) -> Option<PrivacyRequestKind> {
     let whole = plain(text);
     if let Some((_, kind)) = own.iter().find(|(word, _)| plain(word) == whole) {
         return Some(*kind);
@@ -110,10 +110,10 @@ pub fn kind(text: &str, own: &[(String, Kind)]) -> Option<Kind> {
     };
     // "SAR/Deletion" names two types, although "SAR" is no stem.
     let is_access = |word: &String| matches!(word.as_str(), "sar" | "know");
-    if *kind != Kind::Access && words.iter().any(is_access) {
+    if *kind != PrivacyRequestKind::Access && words.iter().any(is_access) {
         return None;
     }
-    (!is_negated(&words) || *kind == Kind::OptOut).then_some(*kind)
+    (!is_negated(&words) || *kind == PrivacyRequestKind::OptOut).then_some(*kind)
 }
 
 fn is_negated(words: &[String]) -> bool {
@@ -125,7 +125,7 @@ fn is_negated(words: &[String]) -> bool {
 /// Parses a cell that may list several request types, such as `Access; Deletion`. Returns none if
 /// the cell is not recognized.
 #[must_use]
-pub fn parse_kinds(text: &str, own: &[(String, Kind)]) -> Vec<Kind> {
+pub fn parse_kinds(text: &str, own: &[(String, PrivacyRequestKind)]) -> Vec<PrivacyRequestKind> {
     // In "Do not sell, share or delete", the negation extends past the comma.
     let commas_separate = !is_negated(&words(text));
     let is_separator = |c: char| ";|+\n".contains(c) || commas_separate && ",&".contains(c);
@@ -135,8 +135,8 @@ pub fn parse_kinds(text: &str, own: &[(String, Kind)]) -> Vec<Kind> {
         .collect();
     let is_overridden = own.iter().any(|(word, _)| plain(word) == plain(text));
     if parts.len() > 1 && !is_overridden {
-        let listed: Vec<Option<Kind>> = parts.iter().map(|part| kind(part, own)).collect();
-        let kinds: BTreeSet<Kind> = listed.iter().flatten().copied().collect();
+        let listed: Vec<Option<PrivacyRequestKind>> = parts.iter().map(|part| kind(part, own)).collect();
+        let kinds: BTreeSet<PrivacyRequestKind> = listed.iter().flatten().copied().collect();
         // Only short labels form a list. Clauses of a sentence do not.
         if !listed.contains(&None)
             && parts
@@ -157,8 +157,8 @@ pub fn parse_kinds(text: &str, own: &[(String, Kind)]) -> Vec<Kind> {
 ///
 /// The user reviews this mapping so that a misinterpreted label cannot cause an erasure.
 #[must_use]
-pub fn known(understood: &Understood, own: &[(String, Kind)]) -> Vec<(String, Vec<Kind>)> {
-    let mut found: Vec<(String, String, Vec<Kind>)> = Vec::new();
+pub fn known(understood: &Understood, own: &[(String, PrivacyRequestKind)]) -> Vec<(String, Vec<PrivacyRequestKind>)> {
+    let mut found: Vec<(String, String, Vec<PrivacyRequestKind>)> = Vec::new();
     for text in cells(understood) {
         let same = plain(text);
         if found.iter().all(|(_, known, _)| *known != same) {
@@ -185,7 +185,7 @@ fn cells(understood: &Understood) -> impl Iterator<Item = &str> {
 /// Returns the distinct unrecognized labels in the request type column, so that the user can map
 /// them to types.
 #[must_use]
-pub fn unknown(understood: &Understood, own: &[(String, Kind)]) -> Vec<String> {
+pub fn unknown(understood: &Understood, own: &[(String, PrivacyRequestKind)]) -> Vec<String> {
     let mut columns = understood.columns.iter();
     let column = columns.find(|c| c.meaning == Meaning::Kind);
     let header = column.and_then(|c| c.name.as_deref());
@@ -216,25 +216,25 @@ mod tests {
     #[test]
     fn a_kind_is_known_in_any_language_but_never_guessed() {
         for (text, expected) in [
-            ("Deletion", Some(Kind::Deletion)),
-            ("Löschung gem. Art. 17", Some(Kind::Deletion)),
-            ("droit à l'effacement", Some(Kind::Deletion)),
-            ("DSAR", Some(Kind::Access)),
-            ("Auskunft", Some(Kind::Access)),
-            ("Rectification", Some(Kind::Correction)),
-            ("Do not sell", Some(Kind::OptOut)),
-            ("ｄｅｌｅｔｉｏｎ", Some(Kind::Deletion)),
+            ("Deletion", Some(PrivacyRequestKind::Deletion)),
+            ("Löschung gem. Art. 17", Some(PrivacyRequestKind::Deletion)),
+            ("droit à l'effacement", Some(PrivacyRequestKind::Deletion)),
+            ("DSAR", Some(PrivacyRequestKind::Access)),
+            ("Auskunft", Some(PrivacyRequestKind::Access)),
+            ("Rectification", Some(PrivacyRequestKind::Correction)),
+            ("Do not sell", Some(PrivacyRequestKind::OptOut)),
+            ("ｄｅｌｅｔｉｏｎ", Some(PrivacyRequestKind::Deletion)),
             ("access and deletion", None),
             // "Suppression" means opt-out in English, but deletion in French.
             ("suppression", None),
             ("", None),
             (
                 "Right to erasure (\u{201c}right to be forgotten\u{201d})",
-                Some(Kind::Deletion),
+                Some(PrivacyRequestKind::Deletion),
             ),
-            ("Lo\u{308}schung", Some(Kind::Deletion)),
-            ("個人情報の削除", Some(Kind::Deletion)),
-            ("Recht auf Vergessenwerden", Some(Kind::Deletion)),
+            ("Lo\u{308}schung", Some(PrivacyRequestKind::Deletion)),
+            ("個人情報の削除", Some(PrivacyRequestKind::Deletion)),
+            ("Recht auf Vergessenwerden", Some(PrivacyRequestKind::Deletion)),
             // A wrong guess here would erase a data subject who did not request it.
             ("Customer asks what data we hold about him", None),
             ("Customer asks", None),
@@ -248,14 +248,14 @@ mod tests {
         ] {
             assert_eq!(kind(text, &[]), expected, "{text}");
         }
-        let own = [("Suppression".to_owned(), Kind::Deletion)];
-        assert_eq!(kind(" suppression", &own), Some(Kind::Deletion));
+        let own = [("Suppression".to_owned(), PrivacyRequestKind::Deletion)];
+        assert_eq!(kind(" suppression", &own), Some(PrivacyRequestKind::Deletion));
     }
 
     #[test]
     fn common_labels_and_lists_of_labels_are_recognized() {
-        use Kind::{Access, Correction, Deletion, OptOut};
-        let cases: [(&str, &[Kind]); 19] = [
+        use PrivacyRequestKind::{Access, Correction, Deletion, OptOut};
+        let cases: [(&str, &[PrivacyRequestKind]); 19] = [
             ("SAR", &[Access]),
             ("Info Request", &[Access]),
             ("Know", &[Access]),

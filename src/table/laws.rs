@@ -1,7 +1,7 @@
 //! Matches the names of laws and jurisdictions in a cell against the workflow's regimes.
 
 use domicile_api::rights_workflow::Regime;
-use domicile_rules::deadlines::{Rules, rules};
+use domicile_rules::deadlines::{RegimeRules, rules};
 
 use crate::words::plain;
 
@@ -76,8 +76,8 @@ pub fn laws(text: &str, known: &[Regime]) -> Result<Vec<Regime>, String> {
 
 fn law(text: &str, known: &[Regime]) -> Result<Regime, String> {
     let name = plain(text);
-    let known: Vec<&Rules> = known.iter().map(|regime| rules(*regime)).collect();
-    let ids = |some: &[&Rules]| some.iter().map(|r| r.id).collect::<Vec<_>>().join(", ");
+    let known: Vec<&RegimeRules> = known.iter().map(|regime| rules(*regime)).collect();
+    let ids = |some: &[&RegimeRules]| some.iter().map(|r| r.id).collect::<Vec<_>>().join(", ");
     if let Some(exactly) = known.iter().find(|r| plain(r.id) == name) {
         return Ok(exactly.regime);
     }
@@ -88,7 +88,7 @@ fn law(text: &str, known: &[Regime]) -> Result<Regime, String> {
         ));
     }
     let short = SHORT.iter().find(|(short, _)| *short == name);
-    let is_it = |r: &&&Rules| {
+    let is_it = |r: &&&RegimeRules| {
         // Match ID prefixes, such as `us-ca` for `us-ca-ccpa`.
         let begins = text.trim().to_lowercase().replace(['_', ' '], "-") + "-";
         r.id.starts_with(&begins)
@@ -97,9 +97,9 @@ fn law(text: &str, known: &[Regime]) -> Result<Regime, String> {
             || r.id.strip_prefix("us-").and_then(|id| id.split('-').next()) == Some(name.as_str())
             || r.id == "eu-gdpr" && EEA_COUNTRIES.split_ascii_whitespace().any(|country| country == name)
             || plain(r.title) == name
-            || plain(r.place) == name
+            || plain(r.jurisdiction) == name
     };
-    let found: Vec<&Rules> = known.iter().filter(is_it).copied().collect();
+    let found: Vec<&RegimeRules> = known.iter().filter(is_it).copied().collect();
     match found.as_slice() {
         [one] => Ok(one.regime),
         [] => Err(format!(

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use domicile_api::rights_workflow::Regime;
-use domicile_rules::deadlines::{rules, rules::Kind};
+use domicile_rules::deadlines::{rules, rules::PrivacyRequestKind};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde_json::{Value, json};
@@ -47,7 +47,7 @@ impl Identifiers {
 /// A privacy request parsed from a spreadsheet row.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Request {
-    pub kind: Kind,
+    pub kind: PrivacyRequestKind,
     /// The applicable laws. If empty, all of the workflow's laws apply.
     pub laws: Vec<Regime>,
     pub identifiers: Identifiers,

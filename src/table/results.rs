@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use csv::{QuoteStyle, WriterBuilder};
-use domicile_rules::deadlines::rules::Kind;
+use domicile_rules::deadlines::rules::PrivacyRequestKind;
 
 use crate::Understood;
 use crate::grid::{Cell, Form, Grid, Row};
@@ -25,7 +25,7 @@ pub struct Outcome {
 }
 
 /// The outcomes of submitted requests, by row number and request type.
-pub type Submissions = BTreeMap<(u32, Kind), Outcome>;
+pub type Submissions = BTreeMap<(u32, PrivacyRequestKind), Outcome>;
 
 /// Returns the outcome of every row. A row with several requests lists their references and
 /// differing results, separated by semicolons.

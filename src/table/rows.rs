@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use domicile_api::rights_workflow::Regime;
-use domicile_rules::deadlines::{rules, rules::Kind};
+use domicile_rules::deadlines::{rules, rules::PrivacyRequestKind};
 use jiff::ToSpan as _;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
@@ -28,7 +28,7 @@ pub enum Fate {
     /// The row is submitted as this request.
     File(Request),
     /// The row repeats the request of this type in the earlier row with this number.
-    SameAs(u32, Kind),
+    SameAs(u32, PrivacyRequestKind),
     /// The row cannot be submitted. Holds the index of the offending column, if any, and the error
     /// message.
     Not(Option<usize>, String),
@@ -49,7 +49,7 @@ pub(crate) struct Reading<'t> {
     people: Vec<Person<'t>>,
     /// Parse results by cell text, cached because many rows have the same date or request type.
     pub(crate) days: HashMap<String, Written>,
-    pub(crate) kinds: HashMap<String, Vec<Kind>>,
+    pub(crate) kinds: HashMap<String, Vec<PrivacyRequestKind>>,
 }
 
 /// A column that holds an identifier of the data subject.
@@ -180,7 +180,7 @@ impl<'t> Reading<'t> {
     fn requests(&self, row: &Row) -> Result<Vec<Request>, Why> {
         let identifiers = self.identifiers(row)?;
         let kinds = self.row_kinds(row)?;
-        if kinds.iter().any(|kind| !kind.is_by_hand()) {
+        if kinds.iter().any(|kind| !kind.is_manual()) {
             for (target, needs) in &self.facts.needs {
                 if let Some(missing) = needs.missing(|name| identifiers.contains_key(name)) {
                     let column = self.column(&Meaning::Identifier(missing.first));
@@ -240,7 +240,7 @@ impl<'t> Reading<'t> {
     }
 
     /// Returns the request types of a row.
-    pub(crate) fn row_kinds(&self, row: &Row) -> Result<&[Kind], Why> {
+    pub(crate) fn row_kinds(&self, row: &Row) -> Result<&[PrivacyRequestKind], Why> {
         if let Some(kind) = &self.settings.kind {
             return Ok(std::slice::from_ref(kind));
         }

@@ -5,7 +5,7 @@
 
 use domicile_api::rights_targets::IdentifierRequirements;
 use domicile_api::rights_workflow::Regime;
-use domicile_rules::deadlines::rules::Kind;
+use domicile_rules::deadlines::rules::PrivacyRequestKind;
 use jiff::Timestamp;
 use jiff::civil::Date;
 
@@ -63,9 +63,9 @@ pub struct Settings {
     /// `message`, `status`, or empty to ignore the column.
     pub columns: Vec<(String, String)>,
     /// The request type of every row, regardless of the row's content.
-    pub kind: Option<Kind>,
+    pub kind: Option<PrivacyRequestKind>,
     /// Maps labels in the request type column to request types.
-    pub kinds: Vec<(String, Kind)>,
+    pub kinds: Vec<(String, PrivacyRequestKind)>,
     /// The laws of every row, regardless of the row's content.
     pub laws: Vec<String>,
     pub dates: Option<DateOrder>,
@@ -114,12 +114,12 @@ impl Settings {
 
 /// Parses the `kind` setting: either a type for every row (`deletion`), or a label and its type
 /// (`Suppression=deletion`).
-pub fn kind(text: &str) -> Result<(Option<String>, Kind), String> {
+pub fn kind(text: &str) -> Result<(Option<String>, PrivacyRequestKind), String> {
     let (word, name) = match text.rsplit_once('=') {
         Some((word, name)) => (Some(word.to_owned()), name),
         None => (None, text),
     };
-    let kinds = [Kind::Deletion, Kind::Access, Kind::Correction, Kind::OptOut];
+    let kinds = [PrivacyRequestKind::Deletion, PrivacyRequestKind::Access, PrivacyRequestKind::Correction, PrivacyRequestKind::OptOut];
     let kind = kinds.into_iter().find(|kind| kind.to_string() == name);
     let kind = kind.ok_or("expected deletion, access, correction or opt-out, or VALUE=TYPE, such as Suppression=deletion")?;
     Ok((word, kind))
@@ -242,8 +242,8 @@ mod tests {
         ] {
             assert_eq!(settings.choose(setting, value), Ok(()), "{setting}");
         }
-        assert_eq!(settings.kind, Some(Kind::Access));
-        assert_eq!(settings.kinds, [("Suppression".to_owned(), Kind::Deletion)]);
+        assert_eq!(settings.kind, Some(PrivacyRequestKind::Access));
+        assert_eq!(settings.kinds, [("Suppression".to_owned(), PrivacyRequestKind::Deletion)]);
         assert_eq!(
             settings.digits,
             [("customerId".to_owned(), Digits::Exactly(8))]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use domicile_rules::deadlines::rules::Kind;
+use domicile_rules::deadlines::rules::PrivacyRequestKind;
 
 use crate::columns::Meaning;
 use crate::dates::{self, Written};
@@ -75,7 +75,7 @@ impl Reading<'_> {
             return;
         }
         let kinds =
-            [Kind::Deletion, Kind::Access, Kind::Correction, Kind::OptOut].map(|k| k.to_string());
+            [PrivacyRequestKind::Deletion, PrivacyRequestKind::Access, PrivacyRequestKind::Correction, PrivacyRequestKind::OptOut].map(|k| k.to_string());
         // One type for all rows is not offered if a column may hold the types: it could turn access requests into deletions.
         let question = |what: &str| match kind_columns(rows, self.columns).as_slice() {
             [] => Doubt::new(what, "kind", kinds.clone()),
@@ -155,7 +155,7 @@ impl Reading<'_> {
             .any(|c| matches!(c.meaning, Meaning::Identifier(_)));
         let searches = |row: &&Row| {
             self.row_kinds(row)
-                .is_ok_and(|kinds| kinds.iter().any(|kind| !kind.is_by_hand()))
+                .is_ok_and(|kinds| kinds.iter().any(|kind| !kind.is_manual()))
         };
         let searched = rows.iter().any(searches);
         if let Some((target, name)) = missing.filter(|_| anybody && self.settled && searched) {

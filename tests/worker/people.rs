@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use domicile::api::rights_workflow::Regime;
-use domicile::ledger::model::{Channel, Submission, Identifiers, Kind};
+use domicile::ledger::model::{Channel, Submission, Identifiers, PrivacyRequestKind};
 use domicile::ledger::workflow_file::Target;
 use domicile::ledger::{SubmitResult, EncryptedSubmission};
 use jiff::{SignedDuration, Timestamp};
@@ -48,7 +48,7 @@ impl Person {
         let identifiers = [("customerId", &self.id), ("email", &self.email)];
         Submission {
             id: Uuid::now_v7(),
-            kind: Kind::Deletion,
+            kind: PrivacyRequestKind::Deletion,
             regimes: vec![Regime::EuGdpr],
             identifiers: Identifiers::from_iter(identifiers),
             channel: Channel::Api,

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use domicile_rules::scaling::{
-    Doubt, Due, Lane, Pace, Pool, Reading, ScalingMemory, ScalingSettings, StartLag,
+    BacklogError, DueSteps, TargetQueue, StepDuration, PoolState, BacklogSample, Autoscaler, ScalingSettings, StartupTimeEstimator,
 };
 
 use crate::scaling::trace::Step;
@@ -26,8 +26,8 @@ const PROMPTNESS: f64 = 10.0;
 /// The state of Domicile's autoscaler during one simulated day.
 #[derive(Default)]
 pub struct Ours {
-    memory: ScalingMemory,
-    lag: StartLag,
+    memory: Autoscaler,
+    lag: StartupTimeEstimator,
     /// The time and worker count of each region's pending scale-up.
     asked: Vec<Option<(f64, u32)>>,
     regions: Vec<String>,
@@ -57,18 +57,18 @@ impl Ours {
         self.called_late = vec![vec![Vec::new(); world.trace.deadlines.len()]; self.lanes.len()];
     }
 
-    fn reading(&self, world: &World<'_>) -> Result<Reading, Doubt> {
+    fn reading(&self, world: &World<'_>) -> Result<BacklogSample, BacklogError> {
         if !world.readable {
-            return Err(Doubt::Unread("the connection failed"));
+            return Err(BacklogError::Unavailable("the connection failed"));
         }
-        let mut reading = Reading {
+        let mut reading = BacklogSample {
             at: BEGAN + world.now,
-            ledger: "one".to_owned(),
+            ledger_id: "one".to_owned(),
             timeline: 1 + world.failovers,
-            ..Reading::default()
+            ..BacklogSample::default()
         };
         for (lane, (target, regions)) in world.lanes.iter().zip(&self.lanes) {
-            let mut due: Vec<Due> = Vec::new();
+            let mut due: Vec<DueSteps> = Vec::new();
             let mut last = None;
             for (deadline, steps) in world.trace.deadlines.iter().zip(&lane.open) {
                 let (by, steps) = (BEGAN + deadline, u64::from(*steps));
@@ -78,7 +78,7 @@ impl Ours {
                     Some(due) if last == Some(bin) => due.steps += steps,
                     _ => {
                         last = Some(bin);
-                        due.push(Due { by, steps });
+                        due.push(DueSteps { deadline: by, steps });
                     }
                 }
             }
@@ -87,25 +87,25 @@ impl Ours {
             if steps == 0 && fresh == 0.0 {
                 continue;
             }
-            reading.steps += steps;
+            reading.total_steps += steps;
             // The number of busy workers matters only while the step duration is unknown.
             let names = if lane.pace.known().is_some() {
                 lane.leased.min(1)
             } else {
                 lane.leased
             };
-            reading.busy.extend((0..names).map(|n| n.to_string()));
-            reading.lanes.push(Lane {
+            reading.busy_workers.extend((0..names).map(|n| n.to_string()));
+            reading.queues.push(TargetQueue {
                 target: target.clone(),
                 regions: regions.clone(),
                 due,
                 leased: u64::from(lane.leased),
-                fresh: fresh as u64,
-                pace: lane
+                recent_arrivals: fresh as u64,
+                step_duration: lane
                     .pace
                     .known()
-                    .map(|(step, longest)| Pace { step, longest }),
-                held_up: lane.away,
+                    .map(|(step, longest)| StepDuration { mean: step, longest }),
+                target_failing: lane.away,
             });
         }
         Ok(reading)
@@ -115,7 +115,7 @@ impl Ours {
         for (asked, region) in self.asked.iter_mut().zip(&world.regions) {
             if let Some((at, workers)) = *asked {
                 if region.ready >= workers {
-                    self.lag.saw(world.now - at);
+                    self.lag.record(world.now - at);
                 }
                 if region.ready >= workers || region.workers != workers {
                     *asked = None;
@@ -159,12 +159,12 @@ impl Scaler for Ours {
             self.begin(world);
         }
         self.see_starts(world);
-        let pools: Vec<Pool> = world
+        let pools: Vec<PoolState> = world
             .regions
             .iter()
             .zip(&world.trace.regions)
             .zip(&self.regions)
-            .map(|((region, limits), name)| Pool {
+            .map(|((region, limits), name)| PoolState {
                 region: name.clone(),
                 min: limits.min,
                 max: limits.max,
@@ -174,32 +174,32 @@ impl Scaler for Ours {
             })
             .collect();
         let settings = ScalingSettings {
-            lag: self.lag.seconds(),
+            startup_time: self.lag.estimate_secs(),
             promptness: PROMPTNESS,
-            connections: 10,
+            connections_per_worker: 10,
         };
         let decision = self
             .memory
             .decide(world.now, self.reading(world), &pools, settings);
-        let mut same = decision.doubt.is_none();
-        for (region, (wish, before)) in decision.wishes.iter().zip(workers).enumerate() {
+        let mut same = decision.error.is_none();
+        for (region, (wish, before)) in decision.desired.iter().zip(workers).enumerate() {
             if wish.workers > *before {
                 self.asked[region] = Some((world.now, wish.workers));
             }
             same &= wish.workers == *before;
             *before = wish.workers;
         }
-        if decision.doubt.is_some() {
+        if decision.error.is_some() {
             self.seen = Some(world.now);
         }
-        for missed in decision.outlook.iter().flat_map(|o| &o.missed) {
+        for missed in decision.forecast.iter().flat_map(|o| &o.missed) {
             let lane = self
                 .lanes
                 .iter()
                 .position(|(target, _)| *target == missed.target);
             for (n, deadline) in world.trace.deadlines.iter().enumerate() {
                 if let Some(lane) = lane
-                    && together(*deadline, world.now) == together(missed.by - BEGAN, world.now)
+                    && together(*deadline, world.now) == together(missed.deadline - BEGAN, world.now)
                     && *deadline > world.now
                 {
                     self.called_late[lane][n].push(world.now);

@@ -11,8 +11,8 @@ use domicile::operator::common::context::{Context, Metrics};
 use domicile::operator::common::envelopes::StoredEnvelopes;
 use domicile::operator::common::settings::Settings;
 use domicile::operator::drills::reports::{is_refused, save_report};
-use domicile::rules::drill::reports::{CheckedReport, ReportFile, verify};
-use domicile::rules::residency::attestation::chain::KnownElsewhere;
+use domicile::rules::drill::reports::{VerifiedReport, ReportFile, verify_reports};
+use domicile::rules::residency::attestation::chain::TrustAnchors;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
 use kube::api::{DeleteParams, ListParams};
 use kube::runtime::events::{Recorder, Reporter};
@@ -73,11 +73,11 @@ fn record(place: &Place<'_>, day: u32, verdict: DrillVerdict) -> Result<DrillRec
     Ok(serde_json::from_value(record)?)
 }
 
-async fn kept(place: &Place<'_>) -> Result<Vec<CheckedReport>> {
+async fn kept(place: &Place<'_>) -> Result<Vec<VerifiedReport>> {
     let maps = place.within::<ConfigMap>();
     let kept = StoredEnvelopes::from_config_map(&maps.get("monthly-reports").await?).parse()?;
     let file = ReportFile::new(kept.envelopes, &kept.keys);
-    Ok(verify(&file, &KnownElsewhere::default())?)
+    Ok(verify_reports(&file, &TrustAnchors::default())?)
 }
 
 async fn one_behind_the_other(place: &Place<'_>) -> Result<()> {
@@ -94,7 +94,7 @@ async fn one_behind_the_other(place: &Place<'_>) -> Result<()> {
         record(place, 3, DrillVerdict::Passed)?,
     );
     tokio::try_join!(save_report(&one, &drill, second), save_report(&two, &drill, third))?;
-    let numbers = |all: &[CheckedReport]| all.iter().map(|c| c.record.number).collect::<Vec<_>>();
+    let numbers = |all: &[VerifiedReport]| all.iter().map(|c| c.record.number).collect::<Vec<_>>();
     assert_eq!(numbers(&kept(place).await?), [1, 2, 3]);
     // Only three reports are retained. The chain would also survive recreating the drill, because
     // the ConfigMap has no owner.

@@ -8,7 +8,7 @@ use domicile::api::RightsWorkflow;
 use domicile::api::names::rights as names;
 use domicile::operator::workflow::scaling::pools::{self, ObservedPool};
 use domicile::operator::workflow::scaling::scale::{ScaleRequest, ScaleOutcome, scale};
-use domicile::rules::scaling::{Binding, Reason, WantedWorkers};
+use domicile::rules::scaling::{ScalingDriver, ScalingReason, DesiredWorkers};
 use e2e::run::until;
 use futures::future::try_join_all;
 use k8s_openapi::api::apps::v1::Deployment;
@@ -90,11 +90,11 @@ impl<'a> Workers<'a> {
 
     async fn set(&self, workers: u32, busy: &BTreeSet<String>, takes_over: bool) -> Result<ScaleOutcome> {
         let found = self.found().await?;
-        let wish = WantedWorkers {
+        let wish = DesiredWorkers {
             region: REGION.into(),
             workers,
             needed: Some(workers),
-            reason: Reason::Work(Binding::Nothing),
+            reason: ScalingReason::Backlog(ScalingDriver::Idle),
         };
         let change = ScaleRequest {
             workflow: &self.workflow,

@@ -5,11 +5,11 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::{key_origin, signers};
-use domicile_rules::residency::attestation::AttestedStanding;
-use domicile_rules::residency::attestation::chain::{Checked, KnownElsewhere};
+use domicile_rules::residency::attestation::ResidencyVerdict;
+use domicile_rules::residency::attestation::chain::{VerifiedAttestation, TrustAnchors};
 
 /// Returns one summary per attestation.
-pub(super) fn list(checked: &[Checked]) -> Value {
+pub(super) fn list(checked: &[VerifiedAttestation]) -> Value {
     let items = checked.iter().map(|entry| {
         json!({
             "entry": entry.statement.sequence, "observedAt": entry.statement.observed_at, "verdict": entry.content.verdict,
@@ -22,7 +22,7 @@ pub(super) fn list(checked: &[Checked]) -> Value {
 
 /// Returns the latest attestation. `findings` and `unobserved` have the form in which they were
 /// signed.
-pub(super) fn latest(checked: &[Checked]) -> Value {
+pub(super) fn latest(checked: &[VerifiedAttestation]) -> Value {
     let (Some(first), Some(last)) = (checked.first(), checked.last()) else {
         return Value::Null;
     };
@@ -48,7 +48,7 @@ pub(super) fn latest(checked: &[Checked]) -> Value {
         "verdict": content.verdict,
         "policy": policy,
         "policyError": content.not_applied,
-        "key": last.key,
+        "key": last.key_id,
         "operator": statement.operator,
         "program": statement.program,
         "hash": last.hash,
@@ -61,11 +61,11 @@ pub(super) fn latest(checked: &[Checked]) -> Value {
 }
 
 /// Returns the result of verifying an exported chain.
-pub(super) fn verification(file: &Path, checked: &[Checked], known: &KnownElsewhere) -> Value {
+pub(super) fn verification(file: &Path, checked: &[VerifiedAttestation], known: &TrustAnchors) -> Value {
     let (Some(first), Some(last)) = (checked.first(), checked.last()) else {
         return Value::Null;
     };
-    let count = |verdict: AttestedStanding| {
+    let count = |verdict: ResidencyVerdict| {
         checked
             .iter()
             .filter(|entry| entry.content.verdict == verdict)
@@ -74,7 +74,7 @@ pub(super) fn verification(file: &Path, checked: &[Checked], known: &KnownElsewh
     let signers = signers(checked);
     let keys: Vec<&str> = signers.iter().map(|(key, _)| *key).collect();
     let ranges = signers.iter().map(|(key, (from, to))| {
-        let (source, _) = key_origin(known.keys.contains(*key), first.key == *key);
+        let (source, _) = key_origin(known.keys.contains(*key), first.key_id == *key);
         json!({ "key": key, "source": source, "firstEntry": from, "lastEntry": to })
     });
     let ranges: Vec<Value> = ranges.collect();
@@ -84,9 +84,9 @@ pub(super) fn verification(file: &Path, checked: &[Checked], known: &KnownElsewh
     });
     let notes: Vec<Value> = notes.collect();
     let verdicts = json!({
-        "within": count(AttestedStanding::Within),
-        "unknown": count(AttestedStanding::Unknown),
-        "outside": count(AttestedStanding::Outside),
+        "within": count(ResidencyVerdict::Within),
+        "unknown": count(ResidencyVerdict::Unknown),
+        "outside": count(ResidencyVerdict::Outside),
     });
     json!({
         "file": file.to_string_lossy(),

@@ -2,10 +2,10 @@
 
 use super::*;
 use domicile_api::residency_policy::{Basis, Data};
-use domicile_rules::residency::attestation::chain::{ChainTail, Maker, next};
+use domicile_rules::residency::attestation::chain::{ChainTail, StatementMetadata, next_statement};
 use domicile_rules::residency::attestation::seal::{Envelope, NamedKey, SigningKey};
 use domicile_rules::residency::attestation::{
-    AttestedKind, AttestedPlace, Observation, Permitted, PolicyRef, Source, StoreRef, Unobserved,
+    AttestedKind, AttestedLocation, Observation, PermittedRegions, PolicyRef, EvidenceSource, StoreRef, Unobserved,
 };
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
@@ -17,13 +17,13 @@ pub(in crate::cli) fn key_of_seed(seed: u8) -> SigningKey {
     SigningKey::from_pem(&pem::encode(&pem::Pem::new("PRIVATE KEY", der))).unwrap()
 }
 
-fn content(verdict: AttestedStanding) -> Content {
+fn content(verdict: ResidencyVerdict) -> AttestationContent {
     let see = |by, of: &str, says: &str| Observation {
-        by,
-        of: of.into(),
-        says: says.into(),
+        source: by,
+        object: of.into(),
+        value: says.into(),
     };
-    Content {
+    AttestationContent {
         verdict,
         deleting: false,
         policy: Some(PolicyRef {
@@ -33,7 +33,7 @@ fn content(verdict: AttestedStanding) -> Content {
             spec_digest: "d".into(),
             basis: Basis::Policy,
             citation: "Records policy 12".into(),
-            permits: vec![Permitted {
+            permits: vec![PermittedRegions {
                 data: Data::Standby,
                 regions: vec!["us-east".into(), "us-west".into()],
             }],
@@ -45,31 +45,31 @@ fn content(verdict: AttestedStanding) -> Content {
                 kind: AttestedKind::Instance,
                 name: "consumers-1".into(),
                 data: Some(Data::Primary),
-                place: AttestedPlace {
+                place: AttestedLocation {
                     node: Some("w1".into()),
                     region: Some("us-west".into()),
                     zone: Some("us-west-2a".into()),
                     leads_to: None,
                 },
                 observed: vec![
-                    see(Source::PodBinding, "pod consumers-1", "node w1"),
-                    see(Source::ProviderId, "node w1", "cloud://us-west/w1"),
+                    see(EvidenceSource::PodBinding, "pod consumers-1", "node w1"),
+                    see(EvidenceSource::ProviderId, "node w1", "cloud://us-west/w1"),
                 ],
-                verdict: AttestedStanding::Within,
-                because: None,
+                verdict: ResidencyVerdict::Within,
+                reason: None,
             },
             AttestedFinding {
                 kind: AttestedKind::Standby,
                 name: "consumers-1 to stranger-1".into(),
                 data: None,
-                place: AttestedPlace::default(),
+                place: AttestedLocation::default(),
                 observed: vec![see(
-                    Source::PgStatReplication,
+                    EvidenceSource::PgStatReplication,
                     "consumers-1",
                     "stranger-1 streams",
                 )],
                 verdict,
-                because: Some("it is nobody's".into()),
+                reason: Some("it is nobody's".into()),
             },
         ],
         restored: None,
@@ -77,14 +77,14 @@ fn content(verdict: AttestedStanding) -> Content {
             Unobserved {
                 kind: AttestedKind::Backup,
                 subject: None,
-                why: "Domicile makes none".into(),
-                standing: true,
+                reason: "Domicile makes none".into(),
+                out_of_scope: true,
             },
             Unobserved {
                 kind: AttestedKind::ReplicationSlot,
                 subject: Some("consumers-2".into()),
-                why: "it did not answer".into(),
-                standing: false,
+                reason: "it did not answer".into(),
+                out_of_scope: false,
             },
         ],
     }
@@ -92,21 +92,21 @@ fn content(verdict: AttestedStanding) -> Content {
 
 /// Returns a chain of three entries. The second rotates the signing key, and the third reports a
 /// residency violation.
-fn export() -> Export {
+fn export() -> AttestationExport {
     let (old, new) = (key_of_seed(1), key_of_seed(2));
     let steps = [
-        (&old, None, AttestedStanding::Within),
+        (&old, None, ResidencyVerdict::Within),
         (
             &old,
-            Some(NamedKey::from(&new.public())),
-            AttestedStanding::Within,
+            Some(NamedKey::from(&new.public_key())),
+            ResidencyVerdict::Within,
         ),
-        (&new, None, AttestedStanding::Outside),
+        (&new, None, ResidencyVerdict::Outside),
     ];
     let mut tail: Option<ChainTail> = None;
     let mut entries: Vec<Envelope> = Vec::new();
     for (hour, (signer, introduces, verdict)) in steps.into_iter().enumerate() {
-        let maker = Maker {
+        let maker = StatementMetadata {
             program: "domicile 0.1.0".into(),
             operator: "operator-1".into(),
             store: StoreRef {
@@ -114,16 +114,16 @@ fn export() -> Export {
                 name: "consumers".into(),
                 uid: "u".into(),
             },
-            now: Timestamp::UNIX_EPOCH + SignedDuration::from_hours(i64::try_from(hour).unwrap()),
+            observed_at: Timestamp::UNIX_EPOCH + SignedDuration::from_hours(i64::try_from(hour).unwrap()),
         };
         let note = (hour == 0).then(|| "nothing was kept before".to_owned());
-        let statement = next(tail.as_ref(), content(verdict), maker, note, introduces);
+        let statement = next_statement(tail.as_ref(), content(verdict), maker, note, introduces);
         let envelope = signer.sign(&statement).unwrap();
-        tail = Some(ChainTail::after(tail.as_ref(), &envelope, &statement).unwrap());
+        tail = Some(ChainTail::from_entry(tail.as_ref(), &envelope, &statement).unwrap());
         entries.push(envelope);
     }
-    let keys = [&old, &new].map(|k| (k.public().id(), k.public())).into();
-    Export::new(entries, &keys)
+    let keys = [&old, &new].map(|k| (k.public_key().id(), k.public_key())).into();
+    AttestationExport::new(entries, &keys)
 }
 
 pub(in crate::cli) fn squeeze(text: &str) -> Vec<String> {
@@ -134,19 +134,19 @@ pub(in crate::cli) fn squeeze(text: &str) -> Vec<String> {
 
 /// Replaces entry hashes and key IDs with placeholders, because any change to the signed content
 /// changes them.
-fn named(text: &str, checked: &[Checked]) -> String {
+fn named(text: &str, checked: &[VerifiedAttestation]) -> String {
     let mut text = text.to_owned();
     for (i, entry) in checked.iter().enumerate() {
         text = text.replace(&entry.hash, &format!("HASH{}", i + 1));
     }
     for (i, seed) in [1, 2].into_iter().enumerate() {
-        text = text.replace(&key_of_seed(seed).public().id(), &format!("KEY{}", i + 1));
+        text = text.replace(&key_of_seed(seed).public_key().id(), &format!("KEY{}", i + 1));
     }
     text
 }
 
-fn checked() -> Vec<Checked> {
-    chain::verify(&export(), &KnownElsewhere::default()).unwrap()
+fn checked() -> Vec<VerifiedAttestation> {
+    chain::verify_chain(&export(), &TrustAnchors::default()).unwrap()
 }
 
 #[test]
@@ -243,7 +243,7 @@ logs, or pass that hash with --head. When you verify the next export, pass this 
 ";
     assert_eq!(squeeze(&said), squeeze(expected));
 
-    let pem = folder.file("key.pem", &key_of_seed(1).public().to_pem());
+    let pem = folder.file("key.pem", &key_of_seed(1).public_key().to_pem());
     let by_file = ask(
         file.clone(),
         &[&pem.display().to_string()],
@@ -252,7 +252,7 @@ logs, or pass that hash with --head. When you verify the next export, pass this 
     .unwrap();
     let by_id = ask(
         file,
-        &[&key_of_seed(1).public().id().to_uppercase()],
+        &[&key_of_seed(1).public_key().id().to_uppercase()],
         Some(&checked[2].hash),
     )
     .unwrap();
@@ -270,7 +270,7 @@ fn what_does_not_hold_is_refused_with_the_entry_and_the_reason() {
     let good = written();
     let file = folder.file("a.json", &good);
     let of = |keys: &[&str], head: Option<&str>| ask(file.clone(), keys, head).unwrap_err();
-    let why = of(&[&key_of_seed(3).public().id()], None);
+    let why = of(&[&key_of_seed(3).public_key().id()], None);
     assert!(
         why.contains("FAILED: entry 1 of the file (declared sequence number: 1): signed with key")
             && why.ends_with("which is not one of the keys passed with --key"),
@@ -312,14 +312,14 @@ fn what_does_not_hold_is_refused_with_the_entry_and_the_reason() {
 #[test]
 fn what_an_older_release_attested_is_still_read() {
     let text = include_str!("../testdata/attestations-0.1.0.json");
-    let checked = check(text, &KnownElsewhere::default()).unwrap();
-    let verdicts: Vec<AttestedStanding> = checked.iter().map(|c| c.content.verdict).collect();
+    let checked = check(text, &TrustAnchors::default()).unwrap();
+    let verdicts: Vec<ResidencyVerdict> = checked.iter().map(|c| c.content.verdict).collect();
     assert_eq!(
         verdicts,
         [
-            AttestedStanding::Within,
-            AttestedStanding::Within,
-            AttestedStanding::Outside
+            ResidencyVerdict::Within,
+            ResidencyVerdict::Within,
+            ResidencyVerdict::Outside
         ]
     );
     assert!(newest(&checked).contains("privacy request workers"));
@@ -342,8 +342,8 @@ fn verification_as_json_reports_the_keys_and_fails_like_the_text() {
     assert_eq!(
         document["signedRanges"],
         json!([
-            { "key": key_of_seed(1).public().id(), "source": "file", "firstEntry": 1, "lastEntry": 2 },
-            { "key": key_of_seed(2).public().id(), "source": "rotation", "firstEntry": 3, "lastEntry": 3 },
+            { "key": key_of_seed(1).public_key().id(), "source": "file", "firstEntry": 1, "lastEntry": 2 },
+            { "key": key_of_seed(2).public_key().id(), "source": "rotation", "firstEntry": 3, "lastEntry": 3 },
         ])
     );
     assert_eq!(

@@ -11,8 +11,8 @@ use super::story::Story;
 use super::wording::CURRENT;
 use domicile_api::failover_drill::DrillVerdict;
 use domicile_operator::drills::status;
-use domicile_rules::drill::reports::{self, CheckedReport, FORMAT, ReportFile};
-use domicile_rules::residency::attestation::chain::KnownElsewhere;
+use domicile_rules::drill::reports::{self, VerifiedReport, FORMAT, ReportFile};
+use domicile_rules::residency::attestation::chain::TrustAnchors;
 
 /// Returns whether `text` looks like an HTML or JSON drill report, as opposed to an attestation
 /// export.
@@ -25,7 +25,7 @@ pub(in crate::cli) fn is_of_drills(text: &str) -> bool {
 pub(in crate::cli) fn verify(
     file: &Path,
     text: &str,
-    known: &KnownElsewhere,
+    known: &TrustAnchors,
 ) -> anyhow::Result<String> {
     Ok(summary(file, &check(file, text, known)?, known))
 }
@@ -34,7 +34,7 @@ pub(in crate::cli) fn verify(
 pub(in crate::cli) fn verify_json(
     file: &Path,
     text: &str,
-    known: &KnownElsewhere,
+    known: &TrustAnchors,
 ) -> anyhow::Result<Value> {
     let checked = check(file, text, known)?;
     let (first, last) = checked
@@ -42,7 +42,7 @@ pub(in crate::cli) fn verify_json(
         .zip(checked.last())
         .context("no drill report found")?;
     let reports = checked.iter().map(|c| {
-        json!({ "number": c.record.number, "verdict": c.record.verdict, "hash": c.digest, "key": c.key })
+        json!({ "number": c.record.number, "verdict": c.record.verdict, "hash": c.digest, "key": c.key_id })
     });
     Ok(json!({
         "kind": "drillReports",
@@ -58,13 +58,13 @@ pub(in crate::cli) fn verify_json(
     }))
 }
 
-fn signing_keys(checked: &[CheckedReport]) -> Vec<&str> {
-    let mut keys: Vec<&str> = checked.iter().map(|c| c.key.as_str()).collect();
+fn signing_keys(checked: &[VerifiedReport]) -> Vec<&str> {
+    let mut keys: Vec<&str> = checked.iter().map(|c| c.key_id.as_str()).collect();
     keys.dedup();
     keys
 }
 
-fn check(file: &Path, text: &str, known: &KnownElsewhere) -> anyhow::Result<Vec<CheckedReport>> {
+fn check(file: &Path, text: &str, known: &TrustAnchors) -> anyhow::Result<Vec<VerifiedReport>> {
     let checked = if text.trim_start().starts_with('<') {
         of_page(text, known)
     } else {
@@ -73,22 +73,22 @@ fn check(file: &Path, text: &str, known: &KnownElsewhere) -> anyhow::Result<Vec<
     checked.with_context(|| format!("verification of {} FAILED", file.display()))
 }
 
-fn of_file(text: &str, known: &KnownElsewhere) -> anyhow::Result<Vec<CheckedReport>> {
+fn of_file(text: &str, known: &TrustAnchors) -> anyhow::Result<Vec<VerifiedReport>> {
     let file: ReportFile = serde_json::from_str(text)
         .context("the file is not a drill report export, or it was modified")?;
-    Ok(reports::verify(&file, known)?)
+    Ok(reports::verify_reports(&file, known)?)
 }
 
 /// Verifies the embedded records, then renders the page from them again and compares it byte for
 /// byte.
-fn of_page(text: &str, known: &KnownElsewhere) -> anyhow::Result<Vec<CheckedReport>> {
+fn of_page(text: &str, known: &TrustAnchors) -> anyhow::Result<Vec<VerifiedReport>> {
     let Some((file, maker)) = page::read(text) else {
         bail!(
             "the file is not an HTML report from `kubectl domicile drill-report`, or its signed record was removed"
         );
     };
     let file = file.context("the signed record embedded in the page was modified")?;
-    let checked = reports::verify(&file, known)?;
+    let checked = reports::verify_reports(&file, known)?;
     if page::page(&file, &checked, maker)? == text {
         return Ok(checked);
     }
@@ -109,7 +109,7 @@ fn of_page(text: &str, known: &KnownElsewhere) -> anyhow::Result<Vec<CheckedRepo
 
 /// Renders the result of a successful verification, including the keys and hashes that it relies
 /// on.
-fn summary(file: &Path, checked: &[CheckedReport], known: &KnownElsewhere) -> String {
+fn summary(file: &Path, checked: &[VerifiedReport], known: &TrustAnchors) -> String {
     let mut out = String::new();
     let (Some(first), Some(last)) = (checked.first(), checked.last()) else {
         return out;

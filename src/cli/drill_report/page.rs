@@ -9,7 +9,7 @@
 use std::fmt::Write as _;
 
 use domicile_operator::drills::status;
-use domicile_rules::drill::reports::{CheckedReport, ReportFile};
+use domicile_rules::drill::reports::{VerifiedReport, ReportFile};
 use domicile_shared::html::escape_html;
 
 use super::course::Course;
@@ -47,7 +47,7 @@ fn wording_of(generator: &str) -> &'static Wording {
 /// Renders the page for the last of `reports`, which must be the verified contents of `file`.
 pub(super) fn page(
     file: &ReportFile,
-    reports: &[CheckedReport],
+    reports: &[VerifiedReport],
     maker: &str,
 ) -> anyhow::Result<String> {
     let mut out = String::from(HEAD);
@@ -318,7 +318,7 @@ fn signed(out: &mut String, story: &Story<'_>, file: &ReportFile) -> anyhow::Res
         out,
         "<section>\n<h2>Signed record</h2>\n<p>{note}</p>\n<dl>\n<dt>SHA-256</dt><dd><code>{}</code></dd>\n<dt>Key</dt><dd><code>{}</code></dd>\n</dl>\n<details>\n<summary>Show the record</summary>\n{}{text}{}\n</details>\n</section>\n",
         escape_html(&story.report.digest),
-        escape_html(&story.report.key),
+        escape_html(&story.report.key_id),
         RECORD.0,
         RECORD.1
     );

@@ -8,16 +8,16 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 
 use domicile_api::drill_record::DrillRecord;
 use domicile_api::failover_drill::{DrillMeasured, DrillVerdict};
-use domicile_rules::drill::reports::CheckedReport;
+use domicile_rules::drill::reports::VerifiedReport;
 
 use super::wording::{Wording, fill};
 
 /// A verified report, with the earlier run that it is compared to.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Story<'a> {
-    pub(super) report: &'a CheckedReport,
+    pub(super) report: &'a VerifiedReport,
     /// The latest earlier report with the same settings.
-    pub(super) before: Option<&'a CheckedReport>,
+    pub(super) before: Option<&'a VerifiedReport>,
     /// The wording of the layout that is rendered.
     pub(super) wording: &'static Wording,
 }
@@ -43,12 +43,12 @@ pub(super) struct Milestone {
 
 /// Returns the suffix of `reports` that is needed to render the last one. It starts at the latest
 /// comparable earlier report, if there is one.
-pub(super) fn told(reports: &[CheckedReport]) -> &[CheckedReport] {
+pub(super) fn told(reports: &[VerifiedReport]) -> &[VerifiedReport] {
     let Some((last, before)) = reports.split_last() else {
         return reports;
     };
     // Do not go back past a key rotation, so that a single key verifies the exported file.
-    let same_key = before.iter().rev().take_while(|b| b.key == last.key);
+    let same_key = before.iter().rev().take_while(|b| b.key_id == last.key_id);
     let back = same_key
         .enumerate()
         .find(|(_, before)| comparable(&before.record, &last.record));
@@ -68,7 +68,7 @@ fn comparable(before: &DrillRecord, now: &DrillRecord) -> bool {
 
 impl<'a> Story<'a> {
     /// Creates the model for the last of `reports`, a slice as returned by [`comparison_window`].
-    pub(super) fn of(reports: &'a [CheckedReport], wording: &'static Wording) -> Option<Self> {
+    pub(super) fn of(reports: &'a [VerifiedReport], wording: &'static Wording) -> Option<Self> {
         let (report, before) = reports.split_last()?;
         let before = before.first();
         Some(Self {

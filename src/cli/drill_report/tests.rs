@@ -70,7 +70,7 @@ impl Kept {
             previous = Some(envelope.payload_digest(PAYLOAD_TYPE).unwrap());
             envelopes.push(envelope);
         }
-        let keys = [(key.public().id(), key.public())].into();
+        let keys = [(key.public_key().id(), key.public_key())].into();
         Self { envelopes, keys }
     }
 
@@ -92,7 +92,7 @@ impl Kept {
 /// Replaces hashes and the key ID with placeholders, because any change to a record changes its
 /// hash.
 fn named(text: &str, kept: &Kept) -> String {
-    let mut text = text.replace(&key_of_seed(1).public().id(), "KEY");
+    let mut text = text.replace(&key_of_seed(1).public_key().id(), "KEY");
     for (n, envelope) in (1..).zip(&kept.envelopes) {
         text = text.replace(
             &envelope.payload_digest(PAYLOAD_TYPE).unwrap(),
@@ -462,7 +462,7 @@ fn reports_are_printed_as_json() {
 #[test]
 fn the_result_of_verification_is_available_as_json() {
     let page = three().written("page.html", None);
-    let (file, known) = (Path::new("page.html"), KnownElsewhere::default());
+    let (file, known) = (Path::new("page.html"), TrustAnchors::default());
     let result = verify_json(file, &page, &known).unwrap();
     assert_eq!(result["drill"], "monthly");
     assert_eq!(result["keysTrusted"], false);

@@ -10,7 +10,7 @@ use crate::cli::status::columns;
 use domicile_api::drill_record::InstanceLocation;
 use domicile_api::failover_drill::{DrillVerdict, FaultKind};
 use domicile_operator::drills::status;
-use domicile_rules::drill::reports::CheckedReport;
+use domicile_rules::drill::reports::VerifiedReport;
 
 /// Column at which sentences are wrapped.
 const WIDTH: usize = 88;
@@ -56,12 +56,12 @@ pub(super) fn text(story: &Story<'_>) -> String {
         page.line(format!("  {name:<22}{value}"));
     }
     page.line(format!("  {:<22}{}", "Record SHA-256", story.report.digest));
-    page.line(format!("  {:<22}{}", "Signing key", story.report.key));
+    page.line(format!("  {:<22}{}", "Signing key", story.report.key_id));
     page.text()
 }
 
 /// Renders a table of all retained reports, newest first.
-pub(super) fn kept(reports: &[CheckedReport]) -> String {
+pub(super) fn kept(reports: &[VerifiedReport]) -> String {
     let mut rows = vec![["REPORT", "SCHEDULED", "VERDICT", "RTO", "REASON"].map(str::to_owned)];
     for report in reports.iter().rev() {
         let record = &report.record;

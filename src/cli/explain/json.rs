@@ -10,15 +10,15 @@ use crate::cli::output::condition_json;
 use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::{Durability, PrivacyDataStoreStatus};
 use domicile_failover::Configuration;
-use domicile_operator::store::primary::{self, instance_of};
-use domicile_rules::whatif::{Commits, Forecast, Voter, configuration};
+use domicile_operator::store::primary::{self, instance_name};
+use domicile_rules::whatif::{CommitStatus, FailureForecast, Voter, quorum_configuration};
 
 /// Returns the explanation of a store. `quorum` is null and `scenarios` is empty until the
 /// instances have formed a quorum.
 pub(super) fn explanation(store: &PrivacyDataStore) -> Value {
     let store = &store.with_remote_instances();
     let status = store.status.clone().unwrap_or_default();
-    let agreed = configuration(store);
+    let agreed = quorum_configuration(store);
     let conditions: Vec<Value> = status
         .conditions
         .iter()
@@ -79,7 +79,7 @@ pub(super) fn explanation(store: &PrivacyDataStore) -> Value {
 }
 
 fn instance_names<'a>(voters: impl IntoIterator<Item = &'a Voter>) -> Vec<&'a str> {
-    voters.into_iter().map(|voter| instance_of(voter)).collect()
+    voters.into_iter().map(|voter| instance_name(voter)).collect()
 }
 
 fn quorum(status: &PrivacyDataStoreStatus, agreed: &Configuration<Voter>) -> Value {
@@ -99,7 +99,7 @@ fn scenario(
     agreed: &Configuration<Voter>,
     durability: Durability,
     domain: FailureDomain<'_>,
-    forecast: &Forecast,
+    forecast: &FailureForecast,
 ) -> Value {
     let failure = match domain {
         FailureDomain::Instance(name) => json!({ "scope": "instance", "name": name }),
@@ -109,13 +109,13 @@ fn scenario(
         FailureDomain::Region(name) => json!({ "scope": "region", "name": name }),
     };
     let (outcome, candidates, commits) = match forecast {
-        Forecast::Stays(commits) => ("primaryUnchanged", Vec::new(), commits),
-        Forecast::Elects(candidates, commits) => (
+        FailureForecast::PrimarySurvives(commits) => ("primaryUnchanged", Vec::new(), commits),
+        FailureForecast::Failover(candidates, commits) => (
             "failover",
             ranked(status, candidates, &agreed.primary),
             commits,
         ),
-        Forecast::Down { why, blind } => {
+        FailureForecast::Unavailable { reason: why, may_lose_commits: blind } => {
             let loss = match (*blind, durability) {
                 (false, _) => "none",
                 (true, Durability::Required) => "noneAfterRecovery",
@@ -125,8 +125,8 @@ fn scenario(
         }
     };
     let (commits, missing) = match commits {
-        Commits::GoOn => ("continue", 0),
-        Commits::Wait(standbys) => ("wait", *standbys),
+        CommitStatus::Acknowledged => ("continue", 0),
+        CommitStatus::Blocked(standbys) => ("wait", *standbys),
     };
     json!({
         "failure": failure, "outcome": outcome, "candidates": candidates, "commits": commits, "missingStandbys": missing,

@@ -119,8 +119,8 @@ fn options_say_what_a_person_has_decided() {
         "a=b=email",
     ];
     let settings = args(&all).unwrap().settings();
-    assert_eq!(settings.kind, Some(Kind::Access));
-    assert_eq!(settings.kinds, [("Suppression".to_owned(), Kind::Deletion)]);
+    assert_eq!(settings.kind, Some(PrivacyRequestKind::Access));
+    assert_eq!(settings.kinds, [("Suppression".to_owned(), PrivacyRequestKind::Deletion)]);
     assert_eq!(
         settings.digits,
         [("customerId".to_owned(), Digits::Exactly(8))]

@@ -18,7 +18,7 @@ use axum::extract::{Path, Query, RawForm, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use domicile_ledger::desk::RequestDetails;
-use domicile_ledger::model::{Channel, Kind, RequestState as Stand};
+use domicile_ledger::model::{Channel, PrivacyRequestKind, RequestState as Stand};
 use domicile_ledger::{SubmitResult, LedgerError, EncryptedSubmission, retry_while_unavailable};
 use domicile_rights::gateway::preparation::{Prepared, idempotency_key, prepare};
 use domicile_rights::gateway::validate::Sent;
@@ -256,7 +256,7 @@ fn show(
         let is_chosen = value == chosen;
         Choice::new(value, label, is_chosen)
     };
-    let kinds = [Kind::Deletion, Kind::Access, Kind::Correction, Kind::OptOut];
+    let kinds = [PrivacyRequestKind::Deletion, PrivacyRequestKind::Access, PrivacyRequestKind::Correction, PrivacyRequestKind::OptOut];
     let channels = [
         Channel::Operator,
         Channel::Agent,

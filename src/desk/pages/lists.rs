@@ -13,7 +13,7 @@ use axum::response::Response;
 use domicile_ledger::Cursor;
 use domicile_ledger::desk::{RequestRow, OpenFilter};
 use domicile_ledger::instances::ReadResult;
-use domicile_ledger::model::{Kind, RequestState as Stand};
+use domicile_ledger::model::{PrivacyRequestKind, RequestState as Stand};
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -253,7 +253,7 @@ fn filter(uri: &Uri, now: Timestamp) -> Option<(Asked, OpenFilter, Place)> {
 fn asked<const N: usize>(
     uri: &Uri,
     states: &[Stand; N],
-) -> Option<(Asked, Vec<Stand>, Option<Kind>, Place)> {
+) -> Option<(Asked, Vec<Stand>, Option<PrivacyRequestKind>, Place)> {
     let Query(asked) = Query::<Asked>::try_from_uri(uri).ok()?;
     let state: Option<Stand> = match &*asked.state {
         REFUSED => Some(Stand::Withdrawn),

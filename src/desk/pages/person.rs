@@ -16,7 +16,7 @@ use domicile_ledger::retry_while_unavailable;
 use domicile_ledger::sealing::{Keyring, CryptoError};
 use domicile_rights::gateway::archive::Contents;
 use domicile_rights::gateway::sending::send;
-use domicile_rules::deadlines::received_on;
+use domicile_rules::deadlines::receipt_date;
 use futures::FutureExt as _;
 use tracing::warn;
 use uuid::Uuid;
@@ -112,7 +112,7 @@ async fn copied(desk: &Desk, visitor: &Visitor, id: Uuid) -> Result<Response, Bo
     let contents = Contents {
         request: id,
         received_at: case.view.received_at,
-        received_on: received_on(&case.view.regimes, case.view.kind, case.view.received_at),
+        received_on: receipt_date(&case.view.regimes, case.view.kind, case.view.received_at),
         ready_at: archive.ready_at,
         parts: archive.parts,
         omitted: case.view.export_omissions(),

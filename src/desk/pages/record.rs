@@ -11,7 +11,7 @@ use axum::response::Response;
 use domicile_ledger::acts::AuditEvent;
 use domicile_ledger::{LedgerError, retry_while_unavailable};
 use domicile_rights::gateway::record_file::send;
-use domicile_rules::record::file::Entry;
+use domicile_rules::record::file::ExportEntry;
 use futures::FutureExt as _;
 use jiff::civil::Date;
 use serde::Deserialize;
@@ -68,7 +68,7 @@ struct EntryText {
 impl AuditFilter {
     /// Returns the row for `entry` if it matches. An entry past its retention has no text and never
     /// matches.
-    fn select(&self, entry: &Entry) -> Option<AuditRow> {
+    fn select(&self, entry: &ExportEntry) -> Option<AuditRow> {
         let text = entry.text.as_ref().filter(|_| entry.at >= self.since)?;
         let row = AuditRow::new(entry, text);
         let query = self.text.trim().to_lowercase();
@@ -81,7 +81,7 @@ impl AuditFilter {
 }
 
 impl AuditRow {
-    fn new(entry: &Entry, text: &str) -> Self {
+    fn new(entry: &ExportEntry, text: &str) -> Self {
         let number = entry.number;
         let time = Moment::from(entry.at.parse::<jiff::Timestamp>().unwrap_or_default());
         let Ok(EntryText { action, request }) = serde_json::from_str(text) else {

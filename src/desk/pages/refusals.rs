@@ -5,7 +5,7 @@
 
 use domicile_ledger::desk::RequestRow;
 use domicile_ledger::instances::{ReadResult, LedgerReader};
-use domicile_ledger::model::{Kind, RequestState};
+use domicile_ledger::model::{PrivacyRequestKind, RequestState};
 use domicile_ledger::{Cursor, LedgerError};
 
 use super::PAGE;
@@ -24,7 +24,7 @@ pub(super) struct ClosedPage {
 pub(super) async fn list_by_outcome(
     ledger: &LedgerReader,
     state: Option<RequestState>,
-    kind: Option<Kind>,
+    kind: Option<PrivacyRequestKind>,
     before: Option<Cursor>,
 ) -> Result<ReadResult<ClosedPage>, LedgerError> {
     let first = ledger
@@ -38,7 +38,7 @@ pub(super) async fn list_by_outcome(
     let (mut as_of, mut batches) = (first.as_of, vec![first.value]);
     if state.is_none() {
         // Each type has its own index range, so completed deletions need not be read.
-        for closed in [Kind::Access, Kind::Correction, Kind::OptOut] {
+        for closed in [PrivacyRequestKind::Access, PrivacyRequestKind::Correction, PrivacyRequestKind::OptOut] {
             if kind.is_none_or(|kind| kind == closed) {
                 let batch = ledger
                     .list_closed(&[RequestState::Closed], Some(closed), before, BATCH_SIZE)

@@ -270,7 +270,7 @@ fn work(view: &RequestView) -> Option<TaskKind> {
         Stand::AwaitingApproval => Some(TaskKind::Approve),
         Stand::Ready => Some(TaskKind::DeliverExport),
         Stand::InReview if view.held => None,
-        Stand::InReview if view.kind.is_by_hand() => Some(TaskKind::ExecuteManually),
+        Stand::InReview if view.kind.is_manual() => Some(TaskKind::ExecuteManually),
         Stand::InReview => Some(TaskKind::ReviewNoMatch),
         Stand::Open => (!unidentified(view).is_empty()).then_some(TaskKind::Resubmit),
         _ => None,

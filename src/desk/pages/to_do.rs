@@ -80,7 +80,7 @@ impl Obstacle {
         // The blocked requests may fall under different laws, so the deadline is shown in UTC.
         let due = trouble.nearest_deadline.map(|nearest| {
             let nobodys = Claim {
-                kind: domicile_ledger::model::Kind::Deletion,
+                kind: domicile_ledger::model::PrivacyRequestKind::Deletion,
                 regimes: &[],
                 received: now,
                 extended: false,

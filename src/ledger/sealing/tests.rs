@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::model::{Channel, Kind};
+use crate::model::{Channel, PrivacyRequestKind};
 use domicile_api::rights_workflow::Regime;
 
 const TODAY: &str = "2026-11-29";
@@ -29,7 +29,7 @@ fn key_dir(days: &[&str]) -> tempfile::TempDir {
 fn new_submission(identifiers: &[(&str, &str)]) -> Submission {
     Submission {
         id: Uuid::now_v7(),
-        kind: Kind::Deletion,
+        kind: PrivacyRequestKind::Deletion,
         regimes: vec![Regime::EuGdpr, Regime::UsCaCcpa],
         identifiers: identifiers.iter().copied().collect(),
         channel: Channel::Api,
@@ -163,7 +163,7 @@ fn content_hash_ignores_id_regime_order_and_time() {
     other.regimes = vec![Regime::EuGdpr];
     assert_ne!(content_hash(&other), content);
     let mut other = first.clone();
-    other.kind = Kind::Access;
+    other.kind = PrivacyRequestKind::Access;
     assert_ne!(content_hash(&other), content);
     let mut other = first.clone();
     other.channel = Channel::Agent;

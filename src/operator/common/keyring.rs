@@ -37,7 +37,7 @@ impl Keyring {
     /// Returns the key with this ID.
     #[must_use]
     pub fn get(&self, id: &str) -> Option<&SigningKey> {
-        self.all().find(|k| k.public().id() == id)
+        self.all().find(|k| k.public_key().id() == id)
     }
 
     fn all(&self) -> impl Iterator<Item = &SigningKey> {
@@ -151,7 +151,7 @@ async fn publish_public_keys(client: &Client, namespace: &str, keyring: &Keyring
         .unwrap_or_default();
     let missing: Map<String, Value> = keyring
         .all()
-        .map(SigningKey::public)
+        .map(SigningKey::public_key)
         .map(|key| (format!("{}.pem", key.id()), key.to_pem()))
         .filter(|(id, pem)| published.get(id) != Some(pem))
         .map(|(id, pem)| (id, Value::String(pem)))

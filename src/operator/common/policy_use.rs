@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use domicile_api::conditions::reasons;
 use domicile_api::{Region, ResidencyPolicy, labels};
-use domicile_rules::residency::Permissions;
-use domicile_rules::residency::permissions::{beyond_ceiling, namespace_permitted};
+use domicile_rules::residency::ResidencyPermissions;
+use domicile_rules::residency::permissions::{exceeds_limit_message, is_namespace_permitted};
 
 /// A reason why a spec cannot be fulfilled, as reported in a condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,9 +49,9 @@ pub struct PolicyUsage<'a> {
 #[derive(Clone, Debug)]
 pub struct EffectivePolicy {
     /// What the referenced policy permits on its own.
-    pub policy_permissions: Permissions,
+    pub policy_permissions: ResidencyPermissions,
     /// What both the referenced policy and the namespace's policy permit.
-    pub permissions: Permissions,
+    pub permissions: ResidencyPermissions,
     /// Set if the referenced policy permits more than the namespace's policy.
     pub exceeds_namespace_policy: Option<Problem>,
 }
@@ -73,7 +73,7 @@ impl PolicyUsage<'_> {
             });
         };
         let selector = policy.spec.namespaces.as_ref();
-        if !namespace_permitted(selector, self.namespace_labels) {
+        if !is_namespace_permitted(selector, self.namespace_labels) {
             let required_labels: Vec<String> = selector
                 .into_iter()
                 .flat_map(|s| &s.match_labels)
@@ -89,10 +89,10 @@ impl PolicyUsage<'_> {
             });
         }
         let regions = || self.regions.iter().map(AsRef::as_ref);
-        let policy_permissions = Permissions::resolve(policy, regions());
+        let policy_permissions = ResidencyPermissions::resolve(policy, regions());
         let namespace_limit = self
             .required_namespace_policy()?
-            .map(|policy| Permissions::resolve(policy, regions()));
+            .map(|policy| ResidencyPermissions::resolve(policy, regions()));
         let Some(namespace_limit) = namespace_limit else {
             return Ok(EffectivePolicy {
                 permissions: policy_permissions.clone(),
@@ -100,12 +100,12 @@ impl PolicyUsage<'_> {
                 exceeds_namespace_policy: None,
             });
         };
-        let exceeds_namespace_policy = (!policy_permissions.lies_within(&namespace_limit)).then(|| Problem {
+        let exceeds_namespace_policy = (!policy_permissions.is_subset_of(&namespace_limit)).then(|| Problem {
             reason: reasons::BEYOND_CEILING,
-            message: beyond_ceiling(name, namespace_limit.policy(), self.namespace),
+            message: exceeds_limit_message(name, namespace_limit.policy_name(), self.namespace),
         });
         Ok(EffectivePolicy {
-            permissions: policy_permissions.clone().under(namespace_limit),
+            permissions: policy_permissions.clone().limited_by(namespace_limit),
             policy_permissions,
             exceeds_namespace_policy,
         })

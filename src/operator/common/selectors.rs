@@ -3,10 +3,10 @@
 
 use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorTerm, Pod};
 
-use domicile_rules::residency::violations::{Affinity, Requirement};
+use domicile_rules::residency::violations::{NodeAffinityTerms, Requirement};
 
 #[must_use]
-pub fn to_affinity(selector: &NodeSelector) -> Affinity {
+pub fn to_affinity(selector: &NodeSelector) -> NodeAffinityTerms {
     selector.node_selector_terms.iter().map(term_requirements).collect()
 }
 
@@ -27,7 +27,7 @@ fn term_requirements(term: &NodeSelectorTerm) -> Vec<Requirement> {
 
 /// Returns the pod's required node affinity. An empty result means that any node matches.
 #[must_use]
-pub fn required_node_affinity(pod: &Pod) -> Affinity {
+pub fn required_node_affinity(pod: &Pod) -> NodeAffinityTerms {
     let affinity = pod.spec.as_ref().and_then(|s| s.affinity.as_ref());
     let nodes = affinity.and_then(|a| a.node_affinity.as_ref());
     nodes

@@ -48,12 +48,12 @@ pub struct EndedRun {
 /// are deleted.
 pub async fn finish_run(mut run: DrillRun, end: RunEnd) -> EndedRun {
     let cause = match &end {
-        RunEnd::Whole => "all steps completed".to_owned(),
-        RunEnd::NoGoodMoment(missing) => format!("skipped: {}", missing.join("; ")),
-        RunEnd::NoWrites => "writes did not resume".to_owned(),
-        RunEnd::ByPerson(message)
-        | RunEnd::LimitCrossed(message)
-        | RunEnd::NotMeasured(message)
+        RunEnd::Completed => "all steps completed".to_owned(),
+        RunEnd::NeverStarted(missing) => format!("skipped: {}", missing.join("; ")),
+        RunEnd::WriteOutage => "writes did not resume".to_owned(),
+        RunEnd::Canceled(message)
+        | RunEnd::SafetyLimit(message)
+        | RunEnd::MeasurementFailed(message)
         | RunEnd::NotSurvived(message) => message.clone(),
     };
     tracing::info!(run = run.name, end = %cause, "ending drill run");
@@ -68,10 +68,10 @@ pub async fn finish_run(mut run: DrillRun, end: RunEnd) -> EndedRun {
         Some(store) => verdict(&DrillOutcome {
             end: &end,
             expect: &run.drill().spec.expect,
-            broken: run.injected_fault.as_ref().map(|(name, _)| name.as_str()),
+            faulted_primary: run.injected_fault.as_ref().map(|(name, _)| name.as_str()),
             store,
-            client: run.client_progress.as_ref(),
-            left_behind: &left_behind,
+            progress: run.client_progress.as_ref(),
+            leftover_resources: &left_behind,
         }),
         None => verdict_without_store(end),
     };
@@ -107,9 +107,9 @@ impl EndedRun {
 /// Returns the verdict of a run whose store never existed or was deleted.
 fn verdict_without_store(end: RunEnd) -> (DrillVerdict, Vec<String>) {
     match end {
-        RunEnd::NoGoodMoment(missing) => (DrillVerdict::Skipped, missing),
-        RunEnd::ByPerson(message) => (DrillVerdict::Stopped, vec![message]),
-        RunEnd::NotMeasured(message) => (DrillVerdict::Unclear, vec![message]),
+        RunEnd::NeverStarted(missing) => (DrillVerdict::Skipped, missing),
+        RunEnd::Canceled(message) => (DrillVerdict::Stopped, vec![message]),
+        RunEnd::MeasurementFailed(message) => (DrillVerdict::Unclear, vec![message]),
         _ => (
             DrillVerdict::Unclear,
             vec!["the store no longer exists".to_owned()],
@@ -123,12 +123,12 @@ async fn clean_up_run(run: &mut DrillRun, end: &RunEnd) -> Vec<String> {
     let mut cleanup = RunCleanup::default();
     let started_at = Instant::now();
     let cause = match end {
-        RunEnd::ByPerson(cause)
-        | RunEnd::LimitCrossed(cause)
-        | RunEnd::NotMeasured(cause)
+        RunEnd::Canceled(cause)
+        | RunEnd::SafetyLimit(cause)
+        | RunEnd::MeasurementFailed(cause)
         | RunEnd::NotSurvived(cause) => format!("{cause}; "),
-        RunEnd::NoWrites => "writes did not resume; ".to_owned(),
-        RunEnd::Whole | RunEnd::NoGoodMoment(_) => String::new(),
+        RunEnd::WriteOutage => "writes did not resume; ".to_owned(),
+        RunEnd::Completed | RunEnd::NeverStarted(_) => String::new(),
     };
     loop {
         let (drills, drill) = (run.drills.clone(), run.drill().clone());

@@ -9,7 +9,7 @@ use domicile_api::conditions::event_reasons;
 use domicile_api::failover_drill::{DrillFault, DrillPhase, FaultKind};
 use domicile_api::stand_still::StandStill;
 use domicile_api::{PrivacyDataStore, labels};
-use domicile_rules::drill::{RunEnd, Surroundings, forecast, to_begin, victims, waited_in_vain};
+use domicile_rules::drill::{RunEnd, StartContext, forecast, start_blockers, affected_instances, end_after_start_timeout};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
@@ -48,7 +48,7 @@ impl DrillRun {
         if !blockers.is_empty() {
             let blocked_since = *self.blocked_since.get_or_insert_with(Instant::now);
             if blocked_since.elapsed() >= RETRY_TIMEOUT {
-                return Err(waited_in_vain(&store, &self.drill().spec.fault, blockers));
+                return Err(end_after_start_timeout(&store, &self.drill().spec.fault, blockers));
             }
             let message = format!(
                 "the load is steady, but fault injection is on hold: {}",
@@ -91,7 +91,7 @@ impl DrillRun {
         match injected {
             Ok(true) => {}
             Ok(false) => return Err(self.abort_injection("the primary pod had already been deleted")),
-            Err(error) => return Err(RunEnd::NotMeasured(context::format_error(&error))),
+            Err(error) => return Err(RunEnd::MeasurementFailed(context::format_error(&error))),
         }
         tracing::info!(instance = victim, fault = ?kind, "injected fault");
         let owned = OwnedObjects::new(&self.drills.ctx, &store, "store", labels::STORE);
@@ -106,7 +106,7 @@ impl DrillRun {
     /// Ends a run whose fault was called off at the last moment.
     fn abort_injection(&mut self, cause: &str) -> RunEnd {
         self.injected_fault = None;
-        RunEnd::NotMeasured(format!("no fault was injected: {cause}"))
+        RunEnd::MeasurementFailed(format!("no fault was injected: {cause}"))
     }
 
     /// Returns the preconditions that currently prevent fault injection.
@@ -119,16 +119,16 @@ impl DrillRun {
             .retry(|| drills.list_conflicting_activity(&namespace, name, run.as_deref()))
             .await?;
         let workflows = drills.workflows_in(&namespace);
-        let mut surroundings = Surroundings {
+        let mut surroundings = StartContext {
             workflows: &workflows,
             except: &drill.spec.except,
             fault: &drill.spec.fault,
             run: run.as_deref(),
-            left_over: &[],
-            test_restore: false,
+            leftover_runs: &[],
+            restore_test_running: false,
         };
         activity.add_to(&mut surroundings);
-        Ok(to_begin(store, &surroundings, Timestamp::now()))
+        Ok(start_blockers(store, &surroundings, Timestamp::now()))
     }
 
     /// Resolves the fault to a concrete action on the store's current instances.
@@ -139,7 +139,7 @@ impl DrillRun {
         victim: &str,
     ) -> Result<FaultAction, RunEnd> {
         if let Some(duration) = fault.duration() {
-            let targets = victims(store, fault, victim).map_err(|cause| self.abort_injection(&cause))?;
+            let targets = affected_instances(store, fault, victim).map_err(|cause| self.abort_injection(&cause))?;
             return Ok(FaultAction::Freeze(targets, duration));
         }
         if fault.kind == FaultKind::HandOver {

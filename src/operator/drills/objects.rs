@@ -12,7 +12,7 @@ use domicile_api::residency_policy::Data;
 use domicile_api::{
     FailoverDrill, GROUP, PrivacyDataStore, Region, VERSION, drill_progress, labels,
 };
-use domicile_rules::residency::Permissions;
+use domicile_rules::residency::ResidencyPermissions;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
@@ -55,7 +55,7 @@ pub fn metadata(drill: &FailoverDrill, run: &str) -> Value {
 /// These are the Regions in which the policy permits a gateway, which likewise stores no personal
 /// data. If there are none, the Regions of the primary, and then of the standbys, are used.
 #[must_use]
-pub fn client_regions(permissions: &Permissions, all_regions: &[Arc<Region>]) -> Vec<String> {
+pub fn client_regions(permissions: &ResidencyPermissions, all_regions: &[Arc<Region>]) -> Vec<String> {
     let permitted = |data: Data| -> Vec<String> {
         let exists = |region: &&str| all_regions.iter().any(|r| r.name_any() == **region);
         let existing = permissions.regions(data).filter(exists);
@@ -277,7 +277,7 @@ mod tests {
             }))
             .unwrap();
             client_regions(
-                &Permissions::resolve(&policy, all_regions.iter().map(AsRef::as_ref)),
+                &ResidencyPermissions::resolve(&policy, all_regions.iter().map(AsRef::as_ref)),
                 &all_regions,
             )
         };

@@ -11,7 +11,7 @@ use domicile_api::failover_drill::DrillPhase;
 use domicile_api::{FailoverDrill, PrivacyDataStore, labels, names};
 use domicile_drill::orders::Orders;
 use domicile_rules::drill::{RunEnd, forecast};
-use domicile_rules::residency::Permissions;
+use domicile_rules::residency::ResidencyPermissions;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
@@ -92,7 +92,7 @@ impl DrillRun {
             match update.await {
                 Ok(()) => return Ok(()),
                 Err(error) if Instant::now() >= deadline => {
-                    return Err(RunEnd::NotMeasured(format_error(&error)));
+                    return Err(RunEnd::MeasurementFailed(format_error(&error)));
                 }
                 Err(_) => sleep(RETRY_INTERVAL).await,
             }
@@ -111,7 +111,7 @@ impl DrillRun {
         let store = self
             .retry(|| call_api("get the store", stores.get_opt(&name)))
             .await?;
-        store.ok_or_else(|| RunEnd::ByPerson("the store was deleted".to_owned()))
+        store.ok_or_else(|| RunEnd::Canceled("the store was deleted".to_owned()))
     }
 
     /// Waits until the client pod has an IP address, and returns a handle for sending it commands.
@@ -155,7 +155,7 @@ impl DrillRun {
         let (address, problem) = match response {
             Ok(None) => {
                 let message = format!("drill client pod {run} was deleted");
-                return Err(RunEnd::NotMeasured(message));
+                return Err(RunEnd::MeasurementFailed(message));
             }
             Err(error) => (None, Some(format_error(&error))),
             Ok(Some(pod)) => {
@@ -163,7 +163,7 @@ impl DrillRun {
                 let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
                 if matches!(phase, Some("Failed" | "Succeeded")) {
                     let cause = problem.unwrap_or_else(|| "no cause was reported".to_owned());
-                    return Err(RunEnd::NotMeasured(format!(
+                    return Err(RunEnd::MeasurementFailed(format!(
                         "the drill client pod terminated: {cause}"
                     )));
                 }
@@ -176,7 +176,7 @@ impl DrillRun {
             None => format!("waiting for drill client pod {run}"),
         };
         if Instant::now() >= deadline {
-            return Err(RunEnd::NotMeasured(format!(
+            return Err(RunEnd::MeasurementFailed(format!(
                 "timed out after {} s {message}",
                 STARTUP_TIMEOUT.as_secs()
             )));
@@ -266,7 +266,7 @@ fn without_port(host: &str) -> String {
 }
 
 /// Returns what the store's residency policy permits within the namespace's policy.
-async fn effective_permissions(ctx: &Context, store: &PrivacyDataStore) -> anyhow::Result<Permissions> {
+async fn effective_permissions(ctx: &Context, store: &PrivacyDataStore) -> anyhow::Result<ResidencyPermissions> {
     let namespace = store.namespace().unwrap_or_default();
     let api: Api<Namespace> = Api::all(ctx.client.clone());
     let namespace_object = call_api("get the namespace", api.get(&namespace)).await?;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use domicile_api::failover_drill::{DrillPhase, FaultKind};
 use domicile_api::{FailoverDrill, labels};
-use domicile_rules::drill::{RunEnd, Surroundings, to_begin, waited_in_vain};
+use domicile_rules::drill::{RunEnd, StartContext, start_blockers, end_after_start_timeout};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
@@ -175,7 +175,7 @@ impl DrillController {
         if self.ctx.settings.drills_disabled {
             let message = "failover drills are disabled in this cluster: an administrator can enable them with the Helm chart value \
              drills.enabled";
-            let forced_end = Some(RunEnd::NoGoodMoment(vec![message.to_owned()]));
+            let forced_end = Some(RunEnd::NeverStarted(vec![message.to_owned()]));
             return Ok(slot_free.then_some(SelectedDrill { drill, forced_end }));
         }
         let mut blockers = self.unmet_preconditions(queue, &drill, now).await?;
@@ -205,8 +205,8 @@ impl DrillController {
         }
         if window_expired && slot_free {
             let forced_end = match self.store_of(&drill) {
-                Some(store) => waited_in_vain(&store, &drill.spec.fault, blockers),
-                None => RunEnd::NoGoodMoment(blockers),
+                Some(store) => end_after_start_timeout(&store, &drill.spec.fault, blockers),
+                None => RunEnd::NeverStarted(blockers),
             };
             let forced_end = Some(forced_end);
             return Ok(Some(SelectedDrill { drill, forced_end }));
@@ -231,15 +231,15 @@ impl DrillController {
             )]);
         };
         let workflows = self.workflows_in(&namespace);
-        let mut surroundings = Surroundings {
+        let mut surroundings = StartContext {
             workflows: &workflows,
             except: &drill.spec.except,
             fault: &drill.spec.fault,
             run: None,
-            left_over: &[],
-            test_restore: false,
+            leftover_runs: &[],
+            restore_test_running: false,
         };
-        let blockers = to_begin(&store, &surroundings, now);
+        let blockers = start_blockers(&store, &surroundings, now);
         if !blockers.is_empty() {
             return Ok(blockers);
         }
@@ -254,7 +254,7 @@ impl DrillController {
             }
         };
         activity.add_to(&mut surroundings);
-        Ok(to_begin(&store, &surroundings, now))
+        Ok(start_blockers(&store, &surroundings, now))
     }
 
     /// Lists the leftover objects of runs other than `run`, and checks whether the store has a
@@ -355,8 +355,8 @@ impl DrillController {
 
 impl ConflictingActivity {
     /// Adds this activity to the inputs of the precondition check.
-    pub fn add_to<'a>(&'a self, surroundings: &mut Surroundings<'a>) {
-        surroundings.left_over = &self.leftover_runs;
-        surroundings.test_restore = self.restore_test_running;
+    pub fn add_to<'a>(&'a self, surroundings: &mut StartContext<'a>) {
+        surroundings.leftover_runs = &self.leftover_runs;
+        surroundings.restore_test_running = self.restore_test_running;
     }
 }

@@ -14,7 +14,7 @@ use crate::common::owned_objects;
 use domicile_api::drill_record::DrillRecord;
 use domicile_api::{FailoverDrill, labels, names};
 use domicile_rules::drill::reports::PAYLOAD_TYPE;
-use domicile_rules::residency::attestation::chain::{BUDGET, surplus};
+use domicile_rules::residency::attestation::chain::{MAX_CHAIN_BYTES, count_to_prune};
 use domicile_rules::residency::attestation::seal::Envelope;
 
 /// Signs the record of a finished run and appends it to the chain, overwriting its `number` and
@@ -88,9 +88,9 @@ impl ReportChain {
             .iter()
             .map(|(k, t)| k.len() + t.len())
             .collect();
-        let added_bytes = stored.bytes_needed(&entry.0, &entry.1, &signer.public());
+        let added_bytes = stored.bytes_needed(&entry.0, &entry.1, &signer.public_key());
         let prune_count = entries_to_prune(&sizes, added_bytes, self.max_reports);
-        let data = stored.append_patch(prune_count, entry, &signer.public());
+        let data = stored.append_patch(prune_count, entry, &signer.public_key());
         self.config_map.write(existing.as_ref(), data).await?;
         // The log holds a second copy of the hash, which lets an auditor detect a truncated chain.
         // The manual tells auditors to search their logs for this message, so it must not change.
@@ -107,7 +107,7 @@ impl ReportChain {
 fn entries_to_prune(sizes: &[usize], added_bytes: usize, max_reports: usize) -> usize {
     let sizes: Vec<(usize, bool)> = sizes.iter().map(|size| (*size, true)).collect();
     let over_limit = (sizes.len() + 1).saturating_sub(max_reports);
-    surplus(&sizes, added_bytes, BUDGET).max(over_limit)
+    count_to_prune(&sizes, added_bytes, MAX_CHAIN_BYTES).max(over_limit)
 }
 
 /// The newest stored report.
@@ -134,7 +134,7 @@ impl LatestReport {
             digest: envelope
                 .as_ref()
                 .and_then(|e| e.payload_digest(PAYLOAD_TYPE).ok()),
-            record: envelope.and_then(|e| e.read_as(PAYLOAD_TYPE).ok()),
+            record: envelope.and_then(|e| e.read_unverified_as(PAYLOAD_TYPE).ok()),
         }
     }
 
@@ -165,8 +165,8 @@ mod tests {
         assert_eq!(entries_to_prune(&[10, 10], 10, 3), 0);
         assert_eq!(entries_to_prune(&[10, 10, 10], 10, 3), 1);
         assert_eq!(entries_to_prune(&[10; 24], 10, 2), 23);
-        let third = BUDGET / 3;
+        let third = MAX_CHAIN_BYTES / 3;
         assert_eq!(entries_to_prune(&[third, third, third], third, 24), 1);
-        assert_eq!(entries_to_prune(&[third, third], BUDGET, 24), 2);
+        assert_eq!(entries_to_prune(&[third, third], MAX_CHAIN_BYTES, 24), 2);
     }
 }

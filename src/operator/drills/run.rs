@@ -12,7 +12,7 @@ use domicile_api::drill_progress::{ClientPhase, Progress};
 use domicile_api::failover_drill::{DrillPhase, FailoverDrillStatus};
 use domicile_api::{FailoverDrill, PrivacyDataStore};
 use domicile_drill::orders::Orders;
-use domicile_rules::drill::{Broken, During, RunEnd, is_over, must_end};
+use domicile_rules::drill::{InjectedFault, RunSnapshot, RunEnd, is_failover_complete, abort_reason};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::{Api, ResourceExt};
@@ -104,7 +104,7 @@ pub async fn execute_drill(drills: Arc<DrillController>, next: SelectedDrill) ->
             run.due_at = since;
             match forced_end {
                 Some(end) => end,
-                None => Box::pin(run.execute()).await.err().unwrap_or(RunEnd::Whole),
+                None => Box::pin(run.execute()).await.err().unwrap_or(RunEnd::Completed),
             }
         }
         DrillAction::CleanUp => {
@@ -130,10 +130,10 @@ pub async fn execute_drill(drills: Arc<DrillController>, next: SelectedDrill) ->
 /// Returns the end reason for a run that this process did not start.
 fn interrupted_run_end(drill: &FailoverDrill, status: &FailoverDrillStatus) -> RunEnd {
     if drill.metadata.deletion_timestamp.is_some() {
-        return RunEnd::ByPerson(DRILL_DELETED_MESSAGE.to_owned());
+        return RunEnd::Canceled(DRILL_DELETED_MESSAGE.to_owned());
     }
     let phase = status.phase.map_or_else(String::new, |p| format!("{p:?}"));
-    RunEnd::NotMeasured(format!(
+    RunEnd::MeasurementFailed(format!(
         "the operator stopped while the drill was in phase {phase}, and an interrupted run is not resumed"
     ))
 }
@@ -161,7 +161,7 @@ impl DrillRun {
         };
         // Check for lost commits even if the load phase failed, because data loss is the most
         // important result.
-        let canceled = matches!(load_result, Err(RunEnd::ByPerson(_)));
+        let canceled = matches!(load_result, Err(RunEnd::Canceled(_)));
         if self.injected_fault.is_none() || canceled {
             return load_result;
         }
@@ -172,7 +172,7 @@ impl DrillRun {
     /// Refreshes the cached store, and fails if a user has canceled the run by deleting or
     /// suspending the drill, making it unparsable, or deleting the store.
     pub fn ensure_not_canceled(&mut self) -> Result<(), RunEnd> {
-        let canceled = |message: &str| Err(RunEnd::ByPerson(message.to_owned()));
+        let canceled = |message: &str| Err(RunEnd::Canceled(message.to_owned()));
         let Some(current) = self.drills.current(self.drill()) else {
             return canceled(DRILL_DELETED_MESSAGE);
         };
@@ -219,7 +219,7 @@ impl DrillRun {
             };
             let is_permanent = is_admission_denied(&error) || is_forbidden(&error) || error.is::<NameConflictError>();
             if is_permanent || Instant::now() >= deadline {
-                return Err(RunEnd::NotMeasured(format_error(&error)));
+                return Err(RunEnd::MeasurementFailed(format_error(&error)));
             }
             tracing::warn!(error = format_error(&error), "drill step failed; retrying");
             sleep(RETRY_INTERVAL).await;
@@ -291,22 +291,22 @@ impl DrillRun {
         let workflows = self
             .drills
             .workflows_in(&drill.namespace().unwrap_or_default());
-        let snapshot = During {
+        let snapshot = RunSnapshot {
             drill: &drill.spec,
             store,
             workflows: &workflows,
-            since,
-            broken: self
+            client_started_at: since,
+            injected: self
                 .injected_fault
                 .as_ref()
-                .map(|(primary, at)| Broken { primary, at: at.0 }),
-            client: &report.progress,
-            unheard: report.age(),
+                .map(|(primary, at)| InjectedFault { primary, at: at.0 }),
+            progress: &report.progress,
+            progress_age: report.age(),
             now: Timestamp::now(),
         };
-        let result = match must_end(&snapshot) {
+        let result = match abort_reason(&snapshot) {
             Some(end) => Err(end),
-            None => Ok(is_over(&snapshot)),
+            None => Ok(is_failover_complete(&snapshot)),
         };
         self.client_progress = Some(report.progress);
         result
@@ -327,7 +327,7 @@ impl DrillRun {
                         ClientPhase::Done => return Ok(()),
                         ClientPhase::Failed => {
                             let cause = client_error.unwrap_or_default();
-                            return Err(RunEnd::NotMeasured(format!(
+                            return Err(RunEnd::MeasurementFailed(format!(
                                 "the drill client failed to check for lost commits: {cause}"
                             )));
                         }
@@ -341,7 +341,7 @@ impl DrillRun {
             self.report_progress(DrillPhase::Checking, message.to_owned()).await;
             sleep(POLL_INTERVAL).await;
         }
-        Err(RunEnd::NotMeasured(format!(
+        Err(RunEnd::MeasurementFailed(format!(
             "timed out waiting for the drill client to check for lost commits (limits: {} s in total, {} s without a response): {last_error}",
             COMMIT_CHECK_TIMEOUT.as_secs(),
             CLIENT_RESPONSE_TIMEOUT.as_secs()

@@ -3,7 +3,7 @@
 //! The shadow workflow has the same regimes, limits, gateways, workers, regions and ledger store as
 //! the original. Its only target is the table of synthetic subjects in the drill database, and it
 //! never references the original's targets or their Secrets. The drill does not start until the
-//! shadow workflow accepts requests. Other code recognizes it with `RightsWorkflow::is_twin`.
+//! shadow workflow accepts requests. Other code recognizes it with `RightsWorkflow::is_shadow`.
 
 use std::collections::BTreeSet;
 
@@ -105,14 +105,14 @@ impl DrillRun {
             .await?;
         let store = &drill.spec.store_ref.name;
         let Some(workflow) = found else {
-            return Err(RunEnd::NotMeasured(format!(
+            return Err(RunEnd::MeasurementFailed(format!(
                 "RightsWorkflow {name} does not exist in this namespace: create it, or create a FailoverDrill with a different \
                  spec.workflowRef"
             )));
         };
         let ledger = &workflow.spec.ledger_ref.name;
         if ledger != store {
-            return Err(RunEnd::NotMeasured(format!(
+            return Err(RunEnd::MeasurementFailed(format!(
                 "RightsWorkflow {name} has its ledger in store {ledger}, but the drill targets store {store}: create a FailoverDrill for \
                  store {ledger}"
             )));
@@ -126,7 +126,7 @@ impl DrillRun {
         let (ctx, drill) = (self.drills.ctx.clone(), self.drill().clone());
         let run = self.name.clone().unwrap_or_default();
         let manifest = build_shadow_workflow(original, &metadata(&drill, &run)).map_err(|_| {
-            RunEnd::NotMeasured("failed to serialize the shadow workflow".to_owned())
+            RunEnd::MeasurementFailed("failed to serialize the shadow workflow".to_owned())
         })?;
         let resource = ApiResource::erase::<RightsWorkflow>(&());
         self.retry(|| async {
@@ -142,7 +142,7 @@ impl DrillRun {
                 .await?;
             let Some(shadow) = shadow else {
                 let message = format!("shadow workflow {run} was deleted");
-                return Err(RunEnd::NotMeasured(message));
+                return Err(RunEnd::MeasurementFailed(message));
             };
             let conditions = shadow.status.map(|s| s.conditions).unwrap_or_default();
             if is_true(&conditions, READY) {
@@ -153,7 +153,7 @@ impl DrillRun {
             let message = format!("waiting for shadow workflow {run} to become ready: {cause}");
             if Instant::now() >= deadline {
                 let message = format!("timed out after {} s {message}", STARTUP_TIMEOUT.as_secs());
-                return Err(RunEnd::NotMeasured(message));
+                return Err(RunEnd::MeasurementFailed(message));
             }
             self.report_progress(DrillPhase::Preparing, message).await;
             sleep(POLL_INTERVAL).await;

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use super::plan::TopologyWrite;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::labels;
-use domicile_rules::residency::binding::MOST_NODES;
+use domicile_rules::residency::binding::MAX_PUBLISHED_NODES;
 
 /// The admission policy that checks pod bindings against the status of a ResidencyPolicy.
 pub const POD_BINDING_POLICY: &str = "domicile-binding";
@@ -98,14 +98,14 @@ pub fn enforced_condition(support: &AdmissionSupport, policy: &str, nodes: Optio
             reasons::AS_SPECIFIED,
             format!(
                 "{enforced_message}. The check uses only the node label topology.kubernetes.io/region, because the policy permits more than \
-                 {MOST_NODES} nodes. The check does not detect that a node's other labels or providerID contradict that label"
+                 {MAX_PUBLISHED_NODES} nodes. The check does not detect that a node's other labels or providerID contradict that label"
             ),
         ),
         (true, false, None) => (
             false,
             reasons::KUBERNETES_TOO_OLD,
             format!(
-                "admission control cannot enforce this policy: it permits more than {MOST_NODES} nodes, too many to list by name, and \
+                "admission control cannot enforce this policy: it permits more than {MAX_PUBLISHED_NODES} nodes, too many to list by name, and \
                  Kubernetes {major}.{minor} does not expose the node's region when a pod is bound (1.35 and later do). Other \
                  workloads in namespaces labeled {}={policy} can run on any node; {own_pods_note}",
                 labels::RESIDENCY

@@ -18,7 +18,7 @@ use kube::{Resource, ResourceExt};
 use super::{ReferenceCaches, spec_version};
 use crate::common::context::Context;
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, labels};
-use domicile_rules::residency::{NodeFacts, Whereabouts, locate, told_by_labels};
+use domicile_rules::residency::{NodeFacts, RegionMatch, locate_node, is_identified_by_labels};
 
 /// The cluster-scoped state that can affect a store or a workflow.
 pub struct Topology<'a> {
@@ -51,11 +51,11 @@ impl<'a> TopologyIndex<'a> {
         let mut by_region: BTreeMap<String, Vec<u64>> = BTreeMap::new();
         let mut by_node: HashMap<&str, u64> = HashMap::new();
         for node in topology.nodes {
-            let location = locate(node, topology.regions.iter().map(AsRef::as_ref));
+            let location = locate_node(node, topology.regions.iter().map(AsRef::as_ref));
             let matching_regions = match location {
-                Whereabouts::In(region) => vec![region],
-                Whereabouts::Disputed(regions) => regions,
-                Whereabouts::Unclaimed => Vec::new(),
+                RegionMatch::Unique(region) => vec![region],
+                RegionMatch::Ambiguous(regions) => regions,
+                RegionMatch::Unmatched => Vec::new(),
             };
             let fingerprint = hash((node, &matching_regions));
             by_node.insert(&node.name, fingerprint);
@@ -114,7 +114,7 @@ impl<'a> TopologyIndex<'a> {
                 let others = || self.topology.regions.iter().map(AsRef::as_ref);
                 (
                     name,
-                    region.map(|r| (spec_version(r.as_ref()), told_by_labels(r, others()))),
+                    region.map(|r| (spec_version(r.as_ref()), is_identified_by_labels(r, others()))),
                     self.by_region.get(name),
                 )
             })

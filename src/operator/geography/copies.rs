@@ -14,7 +14,7 @@ use super::plan::ClusterSnapshot;
 use domicile_api::region::RegionCopies;
 use domicile_api::residency_policy::{Data, PolicyCopies};
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, labels};
-use domicile_rules::residency::{NodeFacts, has_prefix, locate};
+use domicile_rules::residency::{NodeFacts, has_provider_id_prefix, locate_node};
 
 /// The maximum number of stores listed by name. The rest are only counted.
 const MAX_STORE_NAMES: usize = 10;
@@ -55,7 +55,7 @@ impl<'a> DataCopies<'a> {
             for (data, node_name) in instance_locations(store) {
                 let location = located.entry(node_name).or_insert_with(|| {
                     let node = *nodes.get(node_name)?;
-                    let region = locate(node, snapshot.regions.iter().map(AsRef::as_ref));
+                    let region = locate_node(node, snapshot.regions.iter().map(AsRef::as_ref));
                     Some((region.region()?.to_owned(), node))
                 });
                 if let Some((region, node)) = location.clone() {
@@ -203,7 +203,7 @@ fn common_provider_id_prefix(nodes: &[&NodeFacts]) -> Option<String> {
     let first = ids.first()?;
     let ends = first.char_indices().map(|(at, c)| at + c.len_utf8());
     let mut prefixes = ends.rev().filter_map(|end| first.get(..end));
-    let longest = prefixes.find(|p| p.len() <= 253 && ids.iter().all(|id| has_prefix(id, p)));
+    let longest = prefixes.find(|p| p.len() <= 253 && ids.iter().all(|id| has_provider_id_prefix(id, p)));
     longest.map(str::to_owned)
 }
 

@@ -17,8 +17,8 @@ use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::region::RegionStatus;
 use domicile_api::residency_policy::{Data, ResidencyPolicyStatus};
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, labels};
-use domicile_rules::residency::binding::{self, Published};
-use domicile_rules::residency::{NodeFacts, Permissions, forbidden, locate};
+use domicile_rules::residency::binding::{self, AdmissionData};
+use domicile_rules::residency::{NodeFacts, ResidencyPermissions, forbidden, locate_node};
 
 /// One write to the API server.
 #[derive(Clone, Debug, PartialEq)]
@@ -64,17 +64,17 @@ impl ClusterSnapshot {
         self.regions.iter().map(AsRef::as_ref)
     }
 
-    fn permissions(&self, policy: &ResidencyPolicy) -> Permissions {
-        Permissions::resolve(policy, self.regions())
+    fn permissions(&self, policy: &ResidencyPolicy) -> ResidencyPermissions {
+        ResidencyPermissions::resolve(policy, self.regions())
     }
 
     /// Returns what `policy` permits in a namespace, restricted by the namespace's policy.
-    fn permissions_in(&self, policy: &ResidencyPolicy, namespace: &str) -> Permissions {
+    fn permissions_in(&self, policy: &ResidencyPolicy, namespace: &str) -> ResidencyPermissions {
         let own = self.permissions(policy);
         let namespace_policy = self.namespace_policies.get(namespace);
         let namespace_policy = namespace_policy.and_then(|name| self.policies.iter().find(|p| p.name_any() == *name));
         match namespace_policy {
-            Some(namespace_policy) => own.under(self.permissions(namespace_policy)),
+            Some(namespace_policy) => own.limited_by(self.permissions(namespace_policy)),
             None => own,
         }
     }
@@ -87,7 +87,7 @@ impl ClusterSnapshot {
 #[must_use]
 pub fn plan(snapshot: &ClusterSnapshot, now: Timestamp) -> Vec<TopologyWrite> {
     let label_writes = snapshot.nodes.iter().filter_map(|node| {
-        let region = locate(node, snapshot.regions()).region().map(str::to_owned);
+        let region = locate_node(node, snapshot.regions()).region().map(str::to_owned);
         let differs = node.labels.get(labels::NODE_REGION) != region.as_ref();
         differs.then(|| TopologyWrite::LabelNode {
             node: node.name.clone(),
@@ -163,7 +163,7 @@ fn region_status(
     let region_nodes: Vec<&NodeFacts> = snapshot
         .nodes
         .iter()
-        .filter(|n| locate(n, snapshot.regions()).region() == Some(name.as_str()))
+        .filter(|n| locate_node(n, snapshot.regions()).region() == Some(name.as_str()))
         .collect();
     let zones: BTreeSet<String> = region_nodes
         .iter()
@@ -204,7 +204,7 @@ fn policy_status(
 ) -> ResidencyPolicyStatus {
     let name = policy.name_any();
     let permissions = snapshot.permissions(policy);
-    let unknown: Vec<&str> = permissions.unknown().collect();
+    let unknown: Vec<&str> = permissions.undefined_references().collect();
     let ready = if unknown.is_empty() {
         ConditionDraft::new(
             conditions::READY,
@@ -223,7 +223,7 @@ fn policy_status(
             ),
         )
     };
-    let Published { permits, nodes } = binding::publish(&permissions, snapshot.regions(), &snapshot.nodes);
+    let AdmissionData { permits, nodes } = binding::admission_data(&permissions, snapshot.regions(), &snapshot.nodes);
     let mut drafts = vec![ready];
     drafts.extend(
         snapshot.admission_support
@@ -235,7 +235,7 @@ fn policy_status(
         .policies
         .iter()
         .filter(|other| other.name_any() != name)
-        .filter(|other| permissions.lies_within(&snapshot.permissions(other)))
+        .filter(|other| permissions.is_subset_of(&snapshot.permissions(other)))
         .map(|other| other.name_any())
         .collect();
     within.sort();
@@ -282,7 +282,7 @@ fn respected_condition(policy: &ResidencyPolicy, snapshot: &ClusterSnapshot) -> 
         if store.spec.residency_policy_ref.name == name {
             let namespace = store.namespace().unwrap_or_default();
             let permissions = snapshot.permissions_in(policy, &namespace);
-            let store_violations = forbidden::of_store(store, &permissions, snapshot.regions(), &snapshot.nodes);
+            let store_violations = forbidden::store_violations(store, &permissions, snapshot.regions(), &snapshot.nodes);
             violations.extend(store_violations);
         }
     }
@@ -290,7 +290,7 @@ fn respected_condition(policy: &ResidencyPolicy, snapshot: &ClusterSnapshot) -> 
         if workflow.spec.residency_policy_ref.name == name {
             let namespace = workflow.namespace().unwrap_or_default();
             let permissions = snapshot.permissions_in(policy, &namespace);
-            violations.extend(forbidden::of_workflow(workflow, &permissions));
+            violations.extend(forbidden::workflow_violations(workflow, &permissions));
         }
     }
     violations.sort();

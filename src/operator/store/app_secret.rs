@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use super::elsewhere;
 use crate::common::object_parts::hash;
 use domicile_api::{PrivacyDataStore, names};
-use domicile_rules::placement::Placed;
+use domicile_rules::placement::SlotAssignment;
 
 /// The content of the application Secret, except for the password and the CA bundle.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -161,12 +161,12 @@ impl AppSecret {
     #[must_use]
     pub fn new(
         store: &PrivacyDataStore,
-        placed: &[Placed],
+        placed: &[SlotAssignment],
         may_be_primary: impl Fn(&str) -> bool,
     ) -> Self {
         let name = store.name_any();
         let namespace = store.namespace().unwrap_or_default();
-        let mut ordered: Vec<&Placed> = placed.iter().collect();
+        let mut ordered: Vec<&SlotAssignment> = placed.iter().collect();
         ordered.sort_by_key(|p| (!may_be_primary(&p.region), p.slot));
         Self {
             username: store.spec.database.owner.clone(),

@@ -17,7 +17,7 @@ use crate::common::settings::Settings;
 use domicile_api::names::{self, env, paths};
 use domicile_api::privacy_data_store::{AgreedConfiguration, Durability, Resources};
 use domicile_api::{GROUP, PrivacyDataStore, VERSION, labels, parameters};
-use domicile_rules::placement::Placed;
+use domicile_rules::placement::SlotAssignment;
 
 pub use crate::common::object_parts::{HASH_ANNOTATION, hash};
 
@@ -66,7 +66,7 @@ pub fn metadata(store: &PrivacyDataStore, name: &str, extra_labels: &[(&str, &st
 #[must_use]
 pub fn children(
     store: &PrivacyDataStore,
-    placed: &[Placed],
+    placed: &[SlotAssignment],
     settings: &Settings,
     evictable: bool,
 ) -> Vec<(ChildKind, DynamicObject)> {
@@ -248,7 +248,7 @@ fn disruption_budget(
 /// The PVC has no owner reference, so it outlives the store. If the deletion policy requires it,
 /// the operator deletes the PVC by name and UID.
 #[must_use]
-pub fn pvc(store: &PrivacyDataStore, placement: &Placed, primary_term: Option<i64>) -> Value {
+pub fn pvc(store: &PrivacyDataStore, placement: &SlotAssignment, primary_term: Option<i64>) -> Value {
     let instance = names::instance(&store.name_any(), placement.slot);
     let mut metadata = metadata(
         store,
@@ -280,7 +280,7 @@ pub fn pvc(store: &PrivacyDataStore, placement: &Placed, primary_term: Option<i6
 
 /// Returns the hash of the pod template. A running pod with another hash is outdated.
 #[must_use]
-pub fn pod_hash(store: &PrivacyDataStore, placement: &Placed, settings: &Settings) -> String {
+pub fn pod_hash(store: &PrivacyDataStore, placement: &SlotAssignment, settings: &Settings) -> String {
     hash(&pod_spec(
         store,
         placement,
@@ -304,7 +304,7 @@ pub fn parameters_hash(store: &PrivacyDataStore) -> String {
 #[must_use]
 pub fn pod(
     store: &PrivacyDataStore,
-    placement: &Placed,
+    placement: &SlotAssignment,
     settings: &Settings,
     pvc_bound: bool,
     node_requirements: &NodeRequirements,
@@ -339,7 +339,7 @@ pub fn set_disk_env(pod: &mut Value, disk: &str) {
 
 fn pod_spec(
     store: &PrivacyDataStore,
-    placement: &Placed,
+    placement: &SlotAssignment,
     settings: &Settings,
     pvc_bound: bool,
     node_requirements: &NodeRequirements,

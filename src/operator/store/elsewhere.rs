@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
 use super::observe::ObservedState;
-use super::primary::instance_of;
+use super::primary::instance_name;
 use domicile_api::privacy_data_store::{Cluster, InstanceElsewhere, PrivacyDataStoreSpec};
 use domicile_api::{PrivacyDataStore, names};
 
@@ -226,7 +226,7 @@ pub fn allows_disruption(observed: &ObservedState, now: Timestamp) -> bool {
     }
     let voters = configuration.voters.iter();
     let instances = voters.filter(|voter| Some(*voter) != configuration.witness.as_ref());
-    let mut voter_names = instances.map(|voter| instance_of(voter));
+    let mut voter_names = instances.map(|voter| instance_name(voter));
     let is_local_or_ready = |name: &str| {
         !is_remote(store, name) || remote_status(store, name).is_some_and(|e| e.ready == Some(true))
     };

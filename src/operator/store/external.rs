@@ -18,7 +18,7 @@ use super::step::Step;
 use crate::common::object_parts::to_hashed_object;
 use domicile_api::privacy_data_store::{Cluster, ExternalService, ExternalServiceKind};
 use domicile_api::{PrivacyDataStore, labels, names};
-use domicile_rules::placement::Placed;
+use domicile_rules::placement::SlotAssignment;
 
 /// How long a cloud provider may take to provision a load balancer.
 const LOAD_BALANCER_TIMEOUT: SignedDuration = SignedDuration::from_mins(10);
@@ -34,7 +34,7 @@ pub fn hostname(store: &PrivacyDataStore, instance: &str) -> Option<String> {
 
 /// Builds an external Service for each instance, if the store requests them.
 #[must_use]
-pub fn services(store: &PrivacyDataStore, placed: &[Placed]) -> Vec<(ChildKind, DynamicObject)> {
+pub fn services(store: &PrivacyDataStore, placed: &[SlotAssignment]) -> Vec<(ChildKind, DynamicObject)> {
     let requested = store.spec.cluster();
     let requested = requested.and_then(|cluster| Some((cluster, cluster.service.as_ref()?)));
     let Some((cluster, service)) = requested else {

@@ -11,7 +11,7 @@ use super::validate::{ValidatedSpec, Problem};
 use domicile_api::conditions::reasons;
 use domicile_api::residency_policy::Data;
 use domicile_api::{labels, names};
-use domicile_rules::placement::{self, Placed};
+use domicile_rules::placement::{self, SlotAssignment};
 
 /// The first primary of a store and its term.
 pub struct FirstPrimary {
@@ -31,7 +31,7 @@ pub struct FirstPrimary {
 pub fn choose_first_primary(
     observed: &ObservedState,
     validated: &ValidatedSpec,
-    placed: &[Placed],
+    placed: &[SlotAssignment],
 ) -> Result<Option<FirstPrimary>, Problem> {
     let store = observed.store.name_any();
     let permits_primary = |region: &str| validated.permissions.permits(Data::Primary, region);
@@ -71,7 +71,7 @@ pub fn choose_first_primary(
             message: format!(
                 "the retained PVC {name} of the last primary is in region {region}, where ResidencyPolicy {} does not permit a \
                  primary: change the policy to permit Primary in that region until another instance has been promoted",
-                validated.permissions.policy()
+                validated.permissions.policy_name()
             ),
         });
     }

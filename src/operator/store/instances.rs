@@ -13,14 +13,14 @@ use super::outside_copies::ResidencyViolations;
 use super::validate::ValidatedSpec;
 use domicile_api::privacy_data_store::Cluster;
 use domicile_api::{labels, names};
-use domicile_rules::placement::{self, Existing, Placed, Site};
-use domicile_rules::residency::{NodeFacts, locate};
+use domicile_rules::placement::{self, ExistingInstance, SlotAssignment, NodeLocation};
+use domicile_rules::residency::{NodeFacts, locate_node};
 
 /// The desired placement of an instance, with its existing pod and PVC.
 #[derive(Clone, Debug)]
 pub struct Instance<'a> {
     pub name: String,
-    pub placement: Placed,
+    pub placement: SlotAssignment,
     pub pod: Option<&'a Pod>,
     pub pvc: Option<&'a PersistentVolumeClaim>,
 }
@@ -31,9 +31,9 @@ pub struct Instance<'a> {
 /// any usable node of a region lacks that label, the whole region is treated as unusable. Otherwise
 /// the instances would end up permanently on the first node that gets the label.
 #[must_use]
-pub fn sites(observed: &ObservedState) -> Vec<Site> {
+pub fn sites(observed: &ObservedState) -> Vec<NodeLocation> {
     let located = |node| {
-        let location = locate(node, observed.regions.iter().map(AsRef::as_ref));
+        let location = locate_node(node, observed.regions.iter().map(AsRef::as_ref));
         Some((node, location.region()?.to_owned()))
     };
     let located: Vec<(&NodeFacts, String)> = observed.nodes.iter().filter_map(located).collect();
@@ -47,7 +47,7 @@ pub fn sites(observed: &ObservedState) -> Vec<Site> {
     regions_awaiting_label.retain(|region| !NodeRequirements::for_region(&observed.regions, region).labels_suffice);
     located
         .iter()
-        .map(|(node, region)| Site {
+        .map(|(node, region)| NodeLocation {
             usable: node.usable && !regions_awaiting_label.contains(region),
             region: region.clone(),
             zone: node
@@ -67,7 +67,7 @@ pub(super) fn compute_placement(
     violations: &ResidencyViolations,
 ) -> placement::Placement {
     let store = observed.store.name_any();
-    let existing: Vec<Existing> = observed
+    let existing: Vec<ExistingInstance> = observed
         .pvcs
         .iter()
         .filter_map(|pvc| {
@@ -75,7 +75,7 @@ pub(super) fn compute_placement(
             let region = pvc.labels().get(labels::REGION)?;
             // An abandoned volume counts toward no region, but its instance number stays reserved.
             let abandoned = violations.is_volume_abandoned(&name, primary);
-            Some(Existing {
+            Some(ExistingInstance {
                 slot: names::slot(&store, &name)?,
                 region: if abandoned {
                     String::new()
@@ -87,7 +87,7 @@ pub(super) fn compute_placement(
                     .get(labels::ZONE)
                     .cloned()
                     .unwrap_or_default(),
-                fixed: is_bound(pvc),
+                has_volume: is_bound(pvc),
             })
         })
         .collect();
@@ -99,7 +99,7 @@ pub(super) fn compute_placement(
     };
     let primary_slot = primary.and_then(|p| names::slot(&store, p));
     let first_slot = observed.store.spec.cluster().map_or(1, Cluster::first);
-    let mut placement = placement::place_from(first_slot, &requested, &sites(observed), &existing, primary_slot);
+    let mut placement = placement::assign_slots_from(first_slot, &requested, &sites(observed), &existing, primary_slot);
     keep_primary(&mut placement, &existing, primary_slot);
     if !validated.problems.is_empty() {
         placement.surplus.clear();
@@ -111,28 +111,28 @@ pub(super) fn compute_placement(
 /// Keeps the primary in the placement even if its region is no longer requested. It then stays in
 /// the application's URI, and its certificate is renewed, until a switchover or failover moves the
 /// role.
-fn keep_primary(placement: &mut placement::Placement, existing: &[Existing], primary_slot: Option<u32>) {
+fn keep_primary(placement: &mut placement::Placement, existing: &[ExistingInstance], primary_slot: Option<u32>) {
     let Some(primary) = existing.iter().find(|e| Some(e.slot) == primary_slot) else {
         return;
     };
-    if placement.placed.iter().all(|p| p.slot != primary.slot) {
-        placement.placed.push(Placed {
+    if placement.assignments.iter().all(|p| p.slot != primary.slot) {
+        placement.assignments.push(SlotAssignment {
             slot: primary.slot,
             region: primary.region.clone(),
             zone: primary.zone.clone(),
         });
-        placement.placed.sort();
+        placement.assignments.sort();
         placement.surplus.retain(|slot| *slot != primary.slot);
     }
 }
 
-fn cap_at_existing(requested: &[placement::Want], existing: &[Existing]) -> Vec<placement::Want> {
+fn cap_at_existing(requested: &[placement::RegionRequest], existing: &[ExistingInstance]) -> Vec<placement::RegionRequest> {
     let count = |region: &str| {
         u32::try_from(existing.iter().filter(|e| e.region == region).count()).unwrap_or(0)
     };
     requested
         .iter()
-        .map(|w| placement::Want {
+        .map(|w| placement::RegionRequest {
             region: w.region.clone(),
             instances: w.instances.min(count(&w.region)),
         })
@@ -150,7 +150,7 @@ pub fn is_bound(pvc: &PersistentVolumeClaim) -> bool {
 }
 
 /// Matches each placed instance with its pod and PVC.
-pub(super) fn collect_instances<'a>(observed: &'a ObservedState, placed: &[Placed]) -> Vec<Instance<'a>> {
+pub(super) fn collect_instances<'a>(observed: &'a ObservedState, placed: &[SlotAssignment]) -> Vec<Instance<'a>> {
     let store = observed.store.name_any();
     placed
         .iter()

@@ -30,7 +30,7 @@ use domicile_api::labels;
 use domicile_api::names::env;
 use domicile_api::privacy_data_store::{Durability, InstanceRole, InstanceStatus};
 use domicile_api::residency_policy::Data;
-use domicile_rules::residency::locate;
+use domicile_rules::residency::locate_node;
 
 /// Plans the issuance or renewal of an instance's certificate, or an update of its CA bundle.
 pub fn ensure_certificate(observed: &ObservedState, instance: &str, now: Timestamp, steps: &mut Vec<Step>) {
@@ -230,7 +230,7 @@ fn has_stale_region_label(observed: &ObservedState, region: &str) -> bool {
         n.labels
             .get(labels::NODE_REGION)
             .is_some_and(|r| r == region)
-            && locate(n, regions()).region() != Some(region)
+            && locate_node(n, regions()).region() != Some(region)
     })
 }
 

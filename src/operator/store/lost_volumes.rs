@@ -20,7 +20,7 @@ use crate::common::selectors;
 use domicile_api::conditions::reasons;
 use domicile_api::privacy_data_store::{InstanceElsewhere, InstanceRole, InstanceStatus};
 use domicile_rules::residency::NodeFacts;
-use domicile_rules::residency::violations::Affinity;
+use domicile_rules::residency::violations::NodeAffinityTerms;
 
 /// How long a pod must be unscheduled before its volume counts as lost. A node that re-registers,
 /// or a late volume, must not cost a copy of the data.
@@ -37,7 +37,7 @@ pub struct VolumeInfo {
     /// name. The list is empty if the volume is not tied to individual nodes.
     pub nodes: Vec<(String, String)>,
     /// The volume's required node affinity, if it has one.
-    pub affinity: Option<Affinity>,
+    pub affinity: Option<NodeAffinityTerms>,
     /// Whether the StorageClass is annotated as keeping volumes in the region of the node that they
     /// were provisioned for.
     pub stays_in_region: bool,
@@ -116,7 +116,7 @@ fn disk_id(volume: &PersistentVolume) -> Option<String> {
 }
 
 /// Returns the required node affinity of a volume.
-fn node_affinity(volume: &PersistentVolume) -> Option<Affinity> {
+fn node_affinity(volume: &PersistentVolume) -> Option<NodeAffinityTerms> {
     let affinity = volume.spec.as_ref()?.node_affinity.as_ref()?;
     affinity.required.as_ref().map(selectors::to_affinity)
 }

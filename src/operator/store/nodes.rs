@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use crate::common::object_parts::hash;
 use domicile_api::{PrivacyDataStore, Region, labels};
-use domicile_rules::placement::Placed;
-use domicile_rules::residency::told_by_labels;
+use domicile_rules::placement::SlotAssignment;
+use domicile_rules::residency::is_identified_by_labels;
 
 /// The labels that a Region requires of its nodes, in addition to the verified region label.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,7 +35,7 @@ impl NodeRequirements {
         found.map_or_else(Self::default, |found| Self {
             labels: found.spec.nodes.labels.clone(),
             excluded_labels: found.spec.nodes.except_labels.clone(),
-            labels_suffice: told_by_labels(found, all_regions()),
+            labels_suffice: is_identified_by_labels(found, all_regions()),
         })
     }
 
@@ -77,7 +77,7 @@ fn label_equals(key: &str, value: &str) -> Value {
 /// volume then determines the location and zone names can change.
 pub(super) fn pod_affinity(
     store: &PrivacyDataStore,
-    placement: &Placed,
+    placement: &SlotAssignment,
     pvc_bound: bool,
     requirements: &NodeRequirements,
 ) -> Value {
@@ -116,7 +116,7 @@ mod tests {
             "spec": { "residencyPolicyRef": { "name": "p" }, "placement": [], "storage": { "size": "1Gi" } },
         }))
         .unwrap();
-        let placement = Placed {
+        let placement = SlotAssignment {
             slot: 1,
             region: "west".into(),
             zone: "a".into(),

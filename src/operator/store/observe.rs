@@ -35,7 +35,7 @@ use domicile_api::privacy_data_store::{DeclaredRole, RefusedImage};
 use domicile_api::secrets::PasswordRef;
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, labels, names};
 use domicile_rules::residency::NodeFacts;
-use domicile_rules::residency::volumes::Class;
+use domicile_rules::residency::volumes::StorageClassFacts;
 
 /// The state of a store and its environment at the start of a reconciliation.
 #[derive(Clone, Debug)]
@@ -120,7 +120,7 @@ pub enum ObservedStorageClass {
     NotNeeded,
     /// The named class does not exist, or, for `None`, the cluster has no default class.
     Missing(Option<String>),
-    Found(Class),
+    Found(StorageClassFacts),
 }
 
 /// Reads the state of a store. Returns `None` if the store no longer exists, and fails if any read
@@ -475,18 +475,18 @@ fn default_class(classes: Vec<StorageClass>) -> Option<StorageClass> {
 }
 
 /// Extracts the properties of a StorageClass that determine where its volumes are provisioned.
-fn class_facts(class: &StorageClass) -> Class {
+fn class_facts(class: &StorageClass) -> StorageClassFacts {
     let topologies = class.allowed_topologies.iter().flatten().map(|term| {
         let labels = term.match_label_expressions.iter().flatten();
         labels
             .map(|l| (l.key.clone(), l.values.iter().cloned().collect()))
             .collect()
     });
-    Class {
+    StorageClassFacts {
         name: class.name_any(),
         // The API server defaults an unset mode to `Immediate`.
         immediate: class.volume_binding_mode.as_deref() != Some("WaitForFirstConsumer"),
-        found: class.provisioner == "kubernetes.io/no-provisioner",
+        statically_provisioned: class.provisioner == "kubernetes.io/no-provisioner",
         topologies: topologies.collect(),
     }
 }

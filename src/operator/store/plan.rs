@@ -36,7 +36,7 @@ use crate::metrics::ResidencySummary;
 use children::ensure_children;
 use domicile_api::residency_policy::Data;
 use domicile_api::{labels, names};
-use domicile_rules::placement::{self, Placed};
+use domicile_rules::placement::{self, SlotAssignment};
 
 /// The result of planning one reconciliation.
 #[derive(Clone, Debug)]
@@ -172,7 +172,7 @@ pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Pl
     ensure_children(
         observed,
         &validated,
-        &placement.placed,
+        &placement.assignments,
         settings,
         now,
         &mut steps,
@@ -290,11 +290,11 @@ pub(super) fn build_plan_basis(
     let placement = compute_placement(observed, &validated, data_holder.as_deref(), &violations);
     let recorded_primary = primary.filter(|p| {
         elsewhere::is_remote(store, p)
-            || !must_choose_new_primary(observed, &validated, &placement.placed, p)
+            || !must_choose_new_primary(observed, &validated, &placement.assignments, p)
     });
     let (primary, term, record_primary) = match recorded_primary {
         Some(primary) => (primary, current.map_or(1, |l| l.term), None),
-        None => match first_primary(observed, &validated, &placement.placed) {
+        None => match first_primary(observed, &validated, &placement.assignments) {
             Ok(Some(FirstPrimary { name, term })) => {
                 let term = term.max(status_term(observed).map_or(0, |t| t.saturating_add(1)));
                 let record_primary = Step::RecordPrimary {
@@ -308,7 +308,7 @@ pub(super) fn build_plan_basis(
             Err(problem) => return Err(stalled(&[problem])),
         },
     };
-    let instances = collect_instances(observed, &placement.placed);
+    let instances = collect_instances(observed, &placement.assignments);
     Ok(PlanBasis {
         validated,
         violations,
@@ -325,7 +325,7 @@ pub(super) fn build_plan_basis(
 fn first_primary(
     observed: &ObservedState,
     validated: &ValidatedSpec,
-    placed: &[Placed],
+    placed: &[SlotAssignment],
 ) -> Result<Option<FirstPrimary>, Problem> {
     match elsewhere::remote_bootstrap_primary(&observed.store) {
         Some(name) => Ok(Some(FirstPrimary { name, term: 1 })),
@@ -350,7 +350,7 @@ fn status_term(observed: &ObservedState) -> Option<i64> {
 fn must_choose_new_primary(
     observed: &ObservedState,
     validated: &ValidatedSpec,
-    placed: &[Placed],
+    placed: &[SlotAssignment],
     primary: &str,
 ) -> bool {
     let store = observed.store.name_any();

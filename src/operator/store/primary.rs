@@ -6,7 +6,7 @@
 
 use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::InstanceRole;
-pub use domicile_rules::whatif::instance_of;
+pub use domicile_rules::whatif::instance_name;
 
 /// The primary instance and its term.
 #[derive(Clone, Copy, Debug)]
@@ -32,7 +32,7 @@ pub fn current(store: &PrivacyDataStore) -> Option<Leader<'_>> {
         status
             .configuration
             .as_ref()
-            .is_some_and(|c| c.term == term && c.primary.as_deref().map(instance_of) == Some(name))
+            .is_some_and(|c| c.term == term && c.primary.as_deref().map(instance_name) == Some(name))
     };
     let local = status.instances.iter();
     let local = local.map(|e| (e.name.as_str(), e.role, e.term, e.ready));

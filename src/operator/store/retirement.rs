@@ -12,7 +12,7 @@ use super::instances::Instance;
 use super::lifecycle::{delete_pod, is_pvc_terminating, instance_status};
 use super::observe::ObservedState;
 use super::outside_copies::ResidencyViolations;
-use super::primary::{self, Leader, instance_of};
+use super::primary::{self, Leader, instance_name};
 use super::spare_copy::is_pvc_disposable;
 use super::step::{ObjectKind, Step};
 use super::validate::ValidatedSpec;
@@ -104,7 +104,7 @@ pub(super) fn may_be_in_quorum(observed: &ObservedState, leader: Leader<'_>, nam
                 || c.voters
                     .iter()
                     .chain(&c.sync_members)
-                    .any(|v| instance_of(v) == name)
+                    .any(|v| instance_name(v) == name)
         })
 }
 
@@ -132,7 +132,7 @@ pub fn remove_surplus_instances(
 ) {
     let store = observed.store.name_any();
     let remaining: Vec<String> = placement
-        .placed
+        .assignments
         .iter()
         .map(|p| names::instance(&store, p.slot))
         .collect();

@@ -21,7 +21,7 @@ use super::storage::{parse_quantity, largest_size};
 use super::validate::validate;
 use crate::common::pods::is_pod_ready;
 use domicile_api::labels;
-use domicile_rules::residency::{NodeFacts, locate};
+use domicile_rules::residency::{NodeFacts, locate_node};
 
 /// The largest volume for which a temporary standby is created automatically.
 const MAX_VOLUME_SIZE: &str = "100Gi";
@@ -74,7 +74,7 @@ fn region_needing_standby(observed: &ObservedState) -> Option<String> {
     };
     let regions = || observed.regions.iter().map(AsRef::as_ref);
     let is_candidate = |node: &NodeFacts| {
-        node.usable && !is_occupied(node) && locate(node, regions()).region() == Some(region)
+        node.usable && !is_occupied(node) && locate_node(node, regions()).region() == Some(region)
     };
     let desired = usize::try_from(store.spec.instances()).unwrap_or(usize::MAX);
     let standby_exists = observed.pods.len() > desired;

@@ -6,7 +6,7 @@ use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::InstanceStatus;
 
 use super::annotations::is_fenced;
-use super::primary::{self, instance_of};
+use super::primary::{self, instance_name};
 
 fn instance_statuses(store: &PrivacyDataStore) -> &[InstanceStatus] {
     store
@@ -72,7 +72,7 @@ pub fn best_switchover_target(store: &PrivacyDataStore) -> Option<&str> {
     let primary_region = region(primary.as_deref());
     let configuration = store.status.as_ref().and_then(|s| s.configuration.as_ref());
     let is_synchronous =
-        |name: &str| configuration.is_some_and(|c| c.sync_members.iter().any(|m| instance_of(m) == name));
+        |name: &str| configuration.is_some_and(|c| c.sync_members.iter().any(|m| instance_name(m) == name));
     instance_statuses(store)
         .iter()
         .filter(|e| Some(&e.name) != primary.as_ref() && e.may_be_primary == Some(true))

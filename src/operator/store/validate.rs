@@ -15,8 +15,8 @@ use crate::common::policy_use::PolicyUsage;
 use domicile_api::conditions::reasons;
 use domicile_api::names;
 use domicile_api::residency_policy::Data;
-use domicile_rules::placement::Want;
-use domicile_rules::residency::{Permissions, volumes};
+use domicile_rules::placement::RegionRequest;
+use domicile_rules::residency::{ResidencyPermissions, volumes};
 
 pub use crate::common::policy_use::Problem;
 
@@ -24,9 +24,9 @@ pub use crate::common::policy_use::Problem;
 #[derive(Clone, Debug)]
 pub struct ValidatedSpec {
     /// The effective permissions of the store's policy.
-    pub permissions: Permissions,
+    pub permissions: ResidencyPermissions,
     /// The desired number of instances in each permitted region.
-    pub placements: Vec<Want>,
+    pub placements: Vec<RegionRequest>,
     /// Validation problems. The operator creates nothing new while this is not empty.
     pub problems: Vec<Problem>,
 }
@@ -77,7 +77,7 @@ pub fn validate(observed: &ObservedState) -> Result<ValidatedSpec, Problem> {
         match own_permissions.check(data, &placement.region) {
             // Only the namespace's policy forbids this region, which was already reported above.
             Ok(()) if !validated.permissions.permits(data, &placement.region) => continue,
-            Ok(()) => validated.placements.push(Want {
+            Ok(()) => validated.placements.push(RegionRequest {
                 region: placement.region.clone(),
                 instances: u32::try_from(placement.instances).unwrap_or(0),
             }),
@@ -166,7 +166,7 @@ fn check_multi_cluster(observed: &ObservedState) -> Option<Problem> {
 }
 
 /// Checks that the StorageClass for new volumes exists and stays within the permitted regions.
-fn check_storage_class(observed: &ObservedState, permissions: &Permissions, data: Data) -> Option<Problem> {
+fn check_storage_class(observed: &ObservedState, permissions: &ResidencyPermissions, data: Data) -> Option<Problem> {
     let (reason, message) = match &observed.storage_class {
         ObservedStorageClass::NotNeeded => return None,
         ObservedStorageClass::Missing(Some(name)) => (
@@ -182,7 +182,7 @@ fn check_storage_class(observed: &ObservedState, permissions: &Permissions, data
         ObservedStorageClass::Found(class) => {
             let regions = observed.regions.iter().map(AsRef::as_ref);
             let permitted = |region: &str| permissions.permits(data, region);
-            let violation = volumes::check(class, permitted, &observed.nodes, regions).err()?;
+            let violation = volumes::check_storage_class(class, permitted, &observed.nodes, regions).err()?;
             (reasons::STORAGE_CLASS_NOT_PERMITTED, violation)
         }
     };

@@ -197,7 +197,7 @@ fn resident_condition(validated: &ValidatedSpec<'_>, findings: &PlanFindings) ->
             "{}. The residency policy or a Region changed after these pods were scheduled, so the pods keep running for a grace \
              period. Correct ResidencyPolicy {}, its Regions or spec.workers.pools",
             findings.tolerated.join("; "),
-            validated.permissions.policy()
+            validated.permissions.policy_name()
         );
         return ConditionDraft::new(kind, false, reasons::RULES_CHANGED, message);
     }
@@ -208,7 +208,7 @@ fn resident_condition(validated: &ValidatedSpec<'_>, findings: &PlanFindings) ->
         );
         return ConditionDraft::unknown(kind, reasons::UNKNOWN, message);
     }
-    let policy = validated.permissions.policy();
+    let policy = validated.permissions.policy_name();
     ConditionDraft::new(
         kind,
         true,

@@ -58,7 +58,7 @@ const WORKFLOW_GAUGES: [(&str, &str, WorkflowGaugeFn); 2] = [
         "late_steps",
         "Number of steps projected to miss their legal deadline even with the maximum number of workers. Counts only the target with \
          the most such steps, and excludes steps that are already overdue",
-        |state| state.forecast.as_ref().map(|o| o.late.steps),
+        |state| state.forecast.as_ref().map(|o| o.late.projected),
     ),
     (
         "backlog_known",
@@ -113,7 +113,7 @@ mod tests {
     use super::*;
     use crate::metrics::Metrics;
     use domicile_api::RightsWorkflow;
-    use domicile_rules::scaling::{Doubt, Late, Outlook, Pool, Reason, WantedWorkers};
+    use domicile_rules::scaling::{BacklogError, LateSteps, DeadlineForecast, PoolState, ScalingReason, DesiredWorkers};
     use jiff::Timestamp;
     use serde_json::json;
 
@@ -129,7 +129,7 @@ mod tests {
 
     fn scaling_state(needed: Option<u32>) -> WorkflowScalingState {
         let pool = PoolScalingState {
-            observed: Pool {
+            observed: PoolState {
                 region: "us-west".into(),
                 min: 1,
                 max: 4,
@@ -137,26 +137,26 @@ mod tests {
                 ready: 1,
                 busy: 1,
             },
-            desired: WantedWorkers {
+            desired: DesiredWorkers {
                 region: "us-west".into(),
                 workers: 4,
                 needed,
-                reason: Reason::NeededLately,
+                reason: ScalingReason::Stabilizing,
             },
             outcome: ScaleOutcome::Applied,
         };
-        let late = Late {
-            steps: 30,
-            more_until: None,
-            ..Late::default()
+        let late = LateSteps {
+            projected: 30,
+            scale_up_by: None,
+            ..LateSteps::default()
         };
         WorkflowScalingState {
             pools: vec![pool],
-            forecast: needed.map(|_| Outlook {
+            forecast: needed.map(|_| DeadlineForecast {
                 late,
-                ..Outlook::default()
+                ..DeadlineForecast::default()
             }),
-            backlog_error: needed.is_none().then_some(Doubt::Stale),
+            backlog_error: needed.is_none().then_some(BacklogError::Stale),
         }
     }
 

@@ -28,8 +28,8 @@ use crate::geography::ReferenceCaches;
 use domicile_api::conditions::event_reasons;
 use domicile_api::{RightsWorkflow, labels, names};
 use domicile_ledger::record;
-use domicile_rules::record::file::Signature;
-use domicile_rules::record::{Checkpoint, Owner, PAYLOAD_TYPE, next};
+use domicile_rules::record::file::CheckpointSignature;
+use domicile_rules::record::{Checkpoint, AuditLogOwner, PAYLOAD_TYPE, next_checkpoint};
 use domicile_rules::residency::attestation::seal::NamedKey;
 use domicile_shared::postgres::Session;
 
@@ -110,25 +110,25 @@ pub async fn sign_head(
         let stored = record::store_signature(session, number, signature).await;
         stored.map_err(Error::msg)?;
     }
-    let owner = Owner {
+    let owner = AuditLogOwner {
         namespace: &namespace,
         workflow: &name,
-        months: workflow.spec.retention.closed_requests_months,
+        retention_months: workflow.spec.retention.closed_requests_months,
     };
     let previous = last.as_ref().map(|(checkpoint, _)| checkpoint);
-    let Some(next) = next(previous, &head, owner, now) else {
+    let Some(next) = next_checkpoint(previous, &head, owner, now) else {
         return Ok(());
     };
     let keyring = keyring::load_or_create(&ctx.client, &ctx.namespace).await?;
     let key = keyring.current();
-    let signature = Signature {
-        key: NamedKey::from(&key.public()),
+    let signature = CheckpointSignature {
+        key: NamedKey::from(&key.public_key()),
         envelope: key.sign_as(PAYLOAD_TYPE, &next)?,
     };
     let old = stored.clone().unwrap_or_default();
     let envelope = serde_json::to_string(&signature.envelope)?;
     let entry = (entry_key(next.number), envelope);
-    let mut data = old.append_patch(old.entries.len(), entry, &key.public());
+    let mut data = old.append_patch(old.entries.len(), entry, &key.public_key());
     // For administrators, and for `verify --head`.
     data.insert("head".to_owned(), Value::String(next.hash.clone()));
     config_map.write(stored.as_ref(), data).await?;
@@ -154,7 +154,7 @@ pub async fn sign_head(
 }
 
 /// Returns the most recent stored checkpoint and its signature, after verifying the signature.
-fn latest_checkpoint(stored: Option<&StoredEnvelopes>) -> anyhow::Result<Option<(Checkpoint, Signature)>> {
+fn latest_checkpoint(stored: Option<&StoredEnvelopes>) -> anyhow::Result<Option<(Checkpoint, CheckpointSignature)>> {
     let Some(stored) = stored else { return Ok(None) };
     let mut entries = stored.parse()?;
     let Some(envelope) = entries.envelopes.pop() else {
@@ -162,7 +162,7 @@ fn latest_checkpoint(stored: Option<&StoredEnvelopes>) -> anyhow::Result<Option<
     };
     let key = entries.keys.get(envelope.keyid());
     let key = key.context("the public key for its signature is missing")?;
-    let checkpoint = envelope.open_as(PAYLOAD_TYPE, key)?;
+    let checkpoint = envelope.verify_as(PAYLOAD_TYPE, key)?;
     let key = NamedKey::from(key);
-    Ok(Some((checkpoint, Signature { key, envelope })))
+    Ok(Some((checkpoint, CheckpointSignature { key, envelope })))
 }

@@ -32,7 +32,7 @@ use domicile_api::names::rights as names;
 use domicile_api::residency_policy::Data;
 use domicile_api::rights_workflow::{NobodyFound, NoMatchAction};
 use domicile_ledger::workflow_file;
-use domicile_rules::residency::{Permissions, Whereabouts, locate};
+use domicile_rules::residency::{ResidencyPermissions, RegionMatch, locate_node};
 use world::{FakeCluster, node, policy, store_ca, spec, store};
 
 fn sample_cluster() -> FakeCluster {

@@ -21,14 +21,14 @@ use domicile_api::rights_workflow::WorkerPool;
 use domicile_api::table_name::split_or;
 use domicile_api::{PrivacyDataStore, names};
 use domicile_ledger::workflow_file;
-use domicile_rules::residency::Permissions;
+use domicile_rules::residency::ResidencyPermissions;
 use domicile_shared::postgres::StoreDatabase;
 
 /// The part of a workflow's spec that the residency policy permits, and the problems with the rest.
 #[derive(Clone, Debug)]
 pub struct ValidatedSpec<'a> {
     /// The effective permissions of the workflow's policy.
-    pub permissions: Permissions,
+    pub permissions: ResidencyPermissions,
     /// The regions in which gateways may run, sorted.
     pub gateway_regions: Vec<String>,
     /// The worker pools in permitted regions.
@@ -91,7 +91,7 @@ pub fn validate(observed: &ObservedState) -> Result<ValidatedSpec<'_>, Problem> 
             message: format!(
                 "ResidencyPolicy {} does not permit Gateway in any existing Region, so no gateway can run to accept requests: add an \
                  entry with data: Gateway to the policy's spec.permits",
-                permissions.policy()
+                permissions.policy_name()
             ),
         });
     }

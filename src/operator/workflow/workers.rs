@@ -11,7 +11,7 @@ use super::scaling::scale::ScaleOutcome;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::labels;
 use domicile_api::rights_workflow::{PoolStatus, Scaling};
-use domicile_rules::scaling::{Outlook, Reason};
+use domicile_rules::scaling::{DeadlineForecast, ScalingReason};
 
 fn scaling_state(observed: &ObservedState) -> Option<&WorkflowScalingState> {
     observed.scaling.as_ref().map(|report| &report.state)
@@ -22,7 +22,7 @@ fn scaling_state(observed: &ObservedState) -> Option<&WorkflowScalingState> {
 #[must_use]
 pub fn projected_late(observed: &ObservedState) -> i64 {
     let forecast = scaling_state(observed).and_then(|s| s.forecast.as_ref());
-    forecast.map_or(0, |o| i64::try_from(o.late.steps).unwrap_or(i64::MAX))
+    forecast.map_or(0, |o| i64::try_from(o.late.projected).unwrap_or(i64::MAX))
 }
 
 /// Returns the status of each pool. `ready` returns the number of ready workers in a region.
@@ -88,7 +88,7 @@ pub fn scaled_condition(observed: &ObservedState) -> ConditionDraft {
         );
         return ConditionDraft::new(kind, false, reasons::SET_ELSEWHERE, message);
     }
-    let connection_limited = |p: &&PoolScalingState| matches!(p.desired.reason, Reason::Connections(_));
+    let connection_limited = |p: &&PoolScalingState| matches!(p.desired.reason, ScalingReason::ConnectionLimit(_));
     let connection_limited: Vec<&str> = state
         .pools
         .iter()
@@ -142,7 +142,7 @@ pub fn deadlines_feasible_condition(observed: &ObservedState, overdue: bool) -> 
     const OVERDUE_MESSAGE: &str = "some open requests are past their legal deadline";
     let kind = conditions::DEADLINES_FEASIBLE;
     let forecast = scaling_state(observed).and_then(|s| s.forecast.as_ref());
-    match forecast.filter(|o| o.late.steps > 0) {
+    match forecast.filter(|o| o.late.projected > 0) {
         Some(forecast) => {
             let (reason, message) = explain_late_requests(forecast);
             let prefix = if overdue {
@@ -169,18 +169,18 @@ pub fn deadlines_feasible_condition(observed: &ObservedState, overdue: bool) -> 
 }
 
 /// Returns the reason and message that explain why requests will be late, and the remedy.
-fn explain_late_requests(forecast: &Outlook) -> (&'static str, String) {
+fn explain_late_requests(forecast: &DeadlineForecast) -> (&'static str, String) {
     let target = forecast.target.as_deref().unwrap_or("(unknown)");
     let prefix = format!(
         "will miss their legal deadline at target {target} (see status.backlog.projectedLate for the count)"
     );
-    if forecast.held_up {
+    if forecast.target_failing {
         let message = format!(
             "{prefix} because the target is failing. More workers would not help; see the TargetsReady condition for the cause"
         );
         return (reasons::TARGET_FAILS, message);
     }
-    let remedy = match forecast.late.more_until {
+    let remedy = match forecast.late.scale_up_by {
         Some(deadline) => format!(
             "raise max in spec.workers.pools before {}. After that time, additional workers can no longer meet the earliest deadline",
             format_time(deadline)

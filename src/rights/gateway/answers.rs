@@ -16,7 +16,7 @@ use super::validate::{NewRequest, word};
 pub use counts::{EndedTally, KindTally, RuleTally, StateTally, Tally, TargetTally};
 use domicile_ledger::model::{self, Evidence, Submission, FinalOutcome, RequestState};
 use domicile_ledger::{self, RequestSummary, RequestView, StepState, StepView};
-use domicile_rules::deadlines::Clocks;
+use domicile_rules::deadlines::RequestDeadlines;
 
 /// A privacy request, with its deadlines and its progress in each target.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -312,13 +312,13 @@ impl From<domicile_ledger::FailureSummary> for HeldUp {
 impl Request {
     /// Builds the response for a submission that has just been committed.
     #[must_use]
-    pub fn filed(filing: &Submission, clocks: &Clocks) -> Self {
+    pub fn filed(filing: &Submission, clocks: &RequestDeadlines) -> Self {
         Self {
             id: filing.id,
             kind: word(filing.kind),
             state: word(if filing.needs_approval {
                 RequestState::AwaitingApproval
-            } else if filing.kind.is_by_hand() {
+            } else if filing.kind.is_manual() {
                 RequestState::InReview
             } else {
                 RequestState::Open

@@ -9,7 +9,7 @@ use domicile_ledger::EncryptedSubmission;
 use domicile_ledger::model::Submission;
 use domicile_ledger::sealing::Keyring;
 use domicile_ledger::workflow_file::Workflow;
-use domicile_rules::deadlines::{Clocks, clocks};
+use domicile_rules::deadlines::{RequestDeadlines, clocks};
 use jiff::Timestamp;
 use serde_json::Value;
 use uuid::Uuid;
@@ -20,7 +20,7 @@ use super::validate::{self, Sent};
 /// A validated submission that is ready to be stored.
 pub struct Prepared {
     pub filing: Submission,
-    pub clocks: Clocks,
+    pub clocks: RequestDeadlines,
     /// The form of `submission` that the ledger stores.
     pub sealed: EncryptedSubmission,
 }
@@ -46,7 +46,7 @@ pub fn prepare(
     let mut filing = validate::check(body, sent, workflow, Timestamp::now(), Uuid::now_v7())
         .map_err(Problem::of)?;
     filing.idempotency_key = key;
-    let clocks = clocks(&filing.regimes, filing.kind, filing.received_at).map_err(|e| {
+    let clocks = compute_deadlines(&filing.regimes, filing.kind, filing.received_at).map_err(|e| {
         Problem::of(vec![Fault::new(
             ProblemKind::UnknownRegime,
             sent.pointer(),

@@ -14,12 +14,12 @@ use futures::stream;
 use tracing::warn;
 
 use super::delivery::Delivery;
-use domicile_rules::record::file::{Begin, End, Entry, line};
+use domicile_rules::record::file::{ExportHeader, ExportTrailer, ExportEntry, to_json_line};
 
 /// Fetches the next page of entries after the given sequence number. An empty page marks the end of
 /// the log.
 pub type FetchEntries<E> =
-    Box<dyn Fn(u64) -> BoxFuture<'static, Result<Vec<Entry>, E>> + Send + Sync>;
+    Box<dyn Fn(u64) -> BoxFuture<'static, Result<Vec<ExportEntry>, E>> + Send + Sync>;
 
 /// Returns a response that streams the workflow's audit log. Fails if the first page cannot be
 /// fetched.
@@ -31,9 +31,9 @@ pub async fn send<E: Send + 'static>(
     let entries = fetch(0).await?;
     let (delivery, _) = Delivery::new();
     let rest = Rest {
-        begin: Some(Begin::of(namespace, workflow)),
+        begin: Some(ExportHeader::new(namespace, workflow)),
         entries: Some(entries),
-        end: End::default(),
+        end: ExportTrailer::default(),
         fetch,
         delivery: delivery.clone(),
     };
@@ -52,11 +52,11 @@ pub async fn send<E: Send + 'static>(
 
 /// The state of the body stream.
 struct Rest<E> {
-    begin: Option<Begin>,
+    begin: Option<ExportHeader>,
     /// The page to send next. If it is empty, the trailer is next. `None` once the trailer has been
     /// sent.
-    entries: Option<Vec<Entry>>,
-    end: End,
+    entries: Option<Vec<ExportEntry>>,
+    end: ExportTrailer,
     fetch: FetchEntries<E>,
     delivery: Delivery,
 }
@@ -65,18 +65,18 @@ impl<E: Send + 'static> Rest<E> {
     async fn next(mut self) -> io::Result<Option<(String, Self)>> {
         self.delivery.moves();
         if let Some(begin) = self.begin.take() {
-            return Ok(Some((line(&begin)?, self)));
+            return Ok(Some((to_json_line(&begin)?, self)));
         }
         let Some(entries) = self.entries.take() else {
             return Ok(None);
         };
         if entries.is_empty() {
-            return Ok(Some((line(&self.end)?, self)));
+            return Ok(Some((to_json_line(&self.end)?, self)));
         }
         let mut lines = String::new();
         for entry in &entries {
-            self.end.count(entry);
-            lines += &line(entry)?;
+            self.end.add_entry(entry);
+            lines += &to_json_line(entry)?;
         }
         let fetched = (self.fetch)(self.end.entries).await;
         self.entries = Some(fetched.map_err(|_| {

@@ -18,9 +18,9 @@ use uuid::Uuid;
 use super::problem::{Fault, ProblemKind};
 use super::strict_json::{Fields, item};
 use domicile_api::rights_workflow::{Regime, NoMatchAction};
-use domicile_ledger::model::{Channel, Submission, Kind, SubjectMessage};
+use domicile_ledger::model::{Channel, Submission, PrivacyRequestKind, SubjectMessage};
 use domicile_ledger::workflow_file::Workflow;
-use domicile_rules::deadlines::needs_approval_allowed;
+use domicile_rules::deadlines::may_require_approval;
 use identifiers::{Values, identifiers};
 
 /// Maximum age of `receivedAt`. It allows for postal delays, but an older date is probably a
@@ -157,7 +157,7 @@ pub fn check(
         .boolean("needsApproval", &mut faults)
         .unwrap_or(false);
     if let (true, Some(kind)) = (needs_approval && !regimes.is_empty(), kind)
-        && !needs_approval_allowed(&regimes, kind)
+        && !may_require_approval(&regimes, kind)
     {
         faults.push(Fault::new(
             ProblemKind::ApprovalForbidden,
@@ -196,7 +196,7 @@ fn reviewed(workflow: &Workflow, channel: Channel, sent: Sent) -> bool {
     when == NoMatchAction::Review
 }
 
-fn kind(fields: &mut Fields, faults: &mut Vec<Fault>) -> Option<Kind> {
+fn kind(fields: &mut Fields, faults: &mut Vec<Fault>) -> Option<PrivacyRequestKind> {
     let before = faults.len();
     let Some(text) = fields.string("kind", faults) else {
         if faults.len() == before {

@@ -25,7 +25,7 @@ use super::step_outcome::{StepOutcome, database_time};
 use super::wakeups::Wakeups;
 use crate::log_fields::batch_span;
 use domicile_connectors::{Connector, TargetError, FailureReason, Subject};
-use domicile_ledger::model::{Kind, FinalOutcome};
+use domicile_ledger::model::{PrivacyRequestKind, FinalOutcome};
 use domicile_ledger::sealing::Keyring;
 use domicile_ledger::workflow_file::Target;
 use domicile_ledger::{ClaimedStep, Ledger, LedgerError};
@@ -171,7 +171,7 @@ impl ExportLoop {
     }
 
     async fn export(&self, step: &ClaimedStep, metrics: OfTarget<'_>) -> Result<(), Trouble> {
-        let identifiers = open_request(&self.keys, step, Kind::Access)?;
+        let identifiers = open_request(&self.keys, step, PrivacyRequestKind::Access)?;
         let key = self
             .keys
             .chunk_key(step.step.request, step.key_epoch, &step.wrapped_key)

@@ -5,12 +5,12 @@ use tracing::warn;
 
 use domicile_connectors::{TargetError, FailureReason};
 use domicile_ledger::ClaimedStep;
-use domicile_ledger::model::{Identifiers, Kind};
+use domicile_ledger::model::{Identifiers, PrivacyRequestKind};
 use domicile_ledger::sealing::{Keyring, CryptoError};
 
 /// Returns the identifiers of the step's data subject. Fails if the request is not of
 /// `expected_kind` or cannot be decrypted.
-pub fn open_request(keys: &Keyring, step: &ClaimedStep, wanted: Kind) -> Result<Identifiers, TargetError> {
+pub fn open_request(keys: &Keyring, step: &ClaimedStep, wanted: PrivacyRequestKind) -> Result<Identifiers, TargetError> {
     // Defense in depth: the ledger only assigns steps of the requested kind, but a bug there must
     // never erase a subject who asked for something else.
     if step.kind != wanted {
@@ -57,7 +57,7 @@ mod tests {
             },
             lease: Lease(Uuid::nil()),
             leased_until: Timestamp::MAX,
-            kind: Kind::Deletion,
+            kind: PrivacyRequestKind::Deletion,
             received_at: Timestamp::MIN,
             submitted_at: Timestamp::MIN,
             deadline: Timestamp::MAX,
@@ -77,18 +77,18 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("hash"), [7; 32]).unwrap();
         let keys = Keyring::load(dir.path()).unwrap();
-        for kind in [Kind::Access, Kind::Correction, Kind::OptOut] {
+        for kind in [PrivacyRequestKind::Access, PrivacyRequestKind::Correction, PrivacyRequestKind::OptOut] {
             let step = ClaimedStep {
                 kind,
                 ..sealed_on("2026-11-29")
             };
-            let failure = open_request(&keys, &step, Kind::Deletion).unwrap_err();
+            let failure = open_request(&keys, &step, PrivacyRequestKind::Deletion).unwrap_err();
             assert!(
                 failure.detail.contains("the step was not processed"),
                 "{failure}"
             );
         }
-        let failure = open_request(&keys, &sealed_on("2026-11-29"), Kind::Access).unwrap_err();
+        let failure = open_request(&keys, &sealed_on("2026-11-29"), PrivacyRequestKind::Access).unwrap_err();
         assert!(
             failure.detail.contains("the step was not processed"),
             "{failure}"
@@ -111,7 +111,7 @@ mod tests {
             ),
             ("2026-11-29", "failed to decrypt the request data"),
         ] {
-            let failure = open_request(&keys, &sealed_on(day), Kind::Deletion).unwrap_err();
+            let failure = open_request(&keys, &sealed_on(day), PrivacyRequestKind::Deletion).unwrap_err();
             assert_eq!(failure.reason, FailureReason::Refused, "{failure}");
             assert!(failure.detail.contains(why), "{failure}");
         }

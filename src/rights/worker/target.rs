@@ -38,7 +38,7 @@ use super::step_outcome::{ProbeResult, StepContext, database_time, decide_outcom
 use super::wakeups::Wakeups;
 use crate::log_fields::batch_span;
 use domicile_connectors::{Connector, TargetError, FailureReason};
-use domicile_ledger::model::{Evidence, Kind};
+use domicile_ledger::model::{Evidence, PrivacyRequestKind};
 use domicile_ledger::sealing::Keyring;
 use domicile_ledger::workflow_file::Target;
 use domicile_ledger::{ClaimedStep, AttemptResult, Ledger};
@@ -233,7 +233,7 @@ impl TargetLoop {
         let (mut steps, mut people, mut results) = (Vec::new(), Vec::new(), Vec::new());
         for mut step in claimed {
             let before = step.prior_evidence.take().unwrap_or_default();
-            match open_request(&self.keys, &step, Kind::Deletion) {
+            match open_request(&self.keys, &step, PrivacyRequestKind::Deletion) {
                 Ok(identifiers) => {
                     people.push(PersonStep {
                         request: step.step.request,

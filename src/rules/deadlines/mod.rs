@@ -24,8 +24,8 @@ pub mod year;
 #[cfg(test)]
 mod tests;
 
-pub use clocks::{Clocks, Extendable, ExtensionRefusal, NoClocks, clocks, extend};
-pub use proof::{needs_approval_allowed, verification};
+pub use clocks::{RequestDeadlines, AvailableExtension, ExtensionError, DeadlineError, compute_deadlines, extend_deadline};
+pub use proof::{may_require_approval, strictest_verification};
 pub use regimes::rules;
-pub use rules::{Kind, Rules, Verification};
-pub use year::{received_on, year, year_of};
+pub use rules::{PrivacyRequestKind, RegimeRules, Verification};
+pub use year::{receipt_date, calendar_year, year_at};

@@ -14,12 +14,12 @@ mod europe;
 mod states;
 
 use super::calendar::FirstDay;
-use super::rules::{Clock, Extension, Kind, Period, Proof, Rules, Unit, Verification, Zones};
+use super::rules::{TimeLimit, ExtensionLimit, PrivacyRequestKind, Period, VerificationRule, RegimeRules, PeriodUnit, Verification, TimeZones};
 use domicile_api::rights_workflow::Regime;
 
 /// Returns the rules of a regime.
 #[must_use]
-pub fn rules(regime: Regime) -> &'static Rules {
+pub fn rules(regime: Regime) -> &'static RegimeRules {
     match regime {
         Regime::UsCaCcpa => &california::US_CA_CCPA,
         Regime::UsCaDeleteAct => &california::US_CA_DELETE_ACT,
@@ -63,7 +63,7 @@ pub fn rules(regime: Regime) -> &'static Rules {
 }
 
 /// All regimes, in the order of the `Regime` enum.
-pub static ALL: [&Rules; 38] = [
+pub static ALL_REGIMES: [&RegimeRules; 38] = [
     &california::US_CA_CCPA,
     &california::US_CA_DELETE_ACT,
     &europe::EU_GDPR,
@@ -104,59 +104,59 @@ pub static ALL: [&Rules; 38] = [
     &asia_pacific::TW_PDPA,
 ];
 
-const EVERY: &[Kind] = &[Kind::Deletion, Kind::Access, Kind::Correction, Kind::OptOut];
+const ALL_KINDS: &[PrivacyRequestKind] = &[PrivacyRequestKind::Deletion, PrivacyRequestKind::Access, PrivacyRequestKind::Correction, PrivacyRequestKind::OptOut];
 
-const fn after_receipt(amount: u16, unit: Unit) -> Period {
+const fn after_receipt(amount: u16, unit: PeriodUnit) -> Period {
     Period {
         amount,
         unit,
-        first: FirstDay::AfterReceipt,
+        first_day: FirstDay::AfterReceipt,
     }
 }
 
-const fn from_receipt(amount: u16, unit: Unit) -> Period {
+const fn from_receipt(amount: u16, unit: PeriodUnit) -> Period {
     Period {
         amount,
         unit,
-        first: FirstDay::Receipt,
+        first_day: FirstDay::Receipt,
     }
 }
 
 /// Returns a time limit in calendar days, starting on the day after receipt.
-const fn days(amount: u16, citation: &'static str) -> Clock {
-    Clock {
-        period: after_receipt(amount, Unit::CalendarDays),
+const fn days(amount: u16, citation: &'static str) -> TimeLimit {
+    TimeLimit {
+        period: after_receipt(amount, PeriodUnit::CalendarDays),
         citation,
     }
 }
 
 /// Returns an extension to a total of `amount` calendar days after receipt, including the initial
 /// period.
-const fn days_in_all(amount: u16, citation: &'static str) -> Option<Extension> {
-    Some(Extension {
-        in_all: after_receipt(amount, Unit::CalendarDays),
+const fn extendable_to_days(amount: u16, citation: &'static str) -> Option<ExtensionLimit> {
+    Some(ExtensionLimit {
+        total: after_receipt(amount, PeriodUnit::CalendarDays),
         citation,
     })
 }
 
 /// Returns a rule that allows identity verification for every kind of request.
-const fn proof(citation: &'static str) -> Proof {
-    Proof {
+const fn verification_allowed(citation: &'static str) -> VerificationRule {
+    VerificationRule {
         requests: Verification::Allowed,
         opt_out: Verification::Allowed,
         citation,
     }
 }
 
-const fn one_zone(name: &'static str) -> Zones {
-    Zones {
+const fn single_zone(name: &'static str) -> TimeZones {
+    TimeZones {
         received_in: name,
         ends_in: name,
     }
 }
 
-const fn zones(west: &'static str, east: &'static str) -> Zones {
-    Zones {
+const fn zone_range(west: &'static str, east: &'static str) -> TimeZones {
+    TimeZones {
         received_in: west,
         ends_in: east,
     }

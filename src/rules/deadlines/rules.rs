@@ -7,13 +7,13 @@
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-use super::calendar::{Calendar, FirstDay};
+use super::calendar::{BusinessCalendar, FirstDay};
 use domicile_api::rights_workflow::Regime;
 
 /// The kind of a privacy request. Defined here because the laws distinguish between these rights.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Kind {
+pub enum PrivacyRequestKind {
     /// Erasure of the data subject's data.
     Deletion,
     /// A data subject access request (DSAR).
@@ -24,11 +24,11 @@ pub enum Kind {
     OptOut,
 }
 
-impl Kind {
+impl PrivacyRequestKind {
     /// Returns whether staff must fulfill the request, because a worker cannot know which data is
     /// correct or what is sold.
     #[must_use]
-    pub fn is_by_hand(self) -> bool {
+    pub fn is_manual(self) -> bool {
         match self {
             Self::Deletion | Self::Access => false,
             Self::Correction | Self::OptOut => true,
@@ -36,7 +36,7 @@ impl Kind {
     }
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for PrivacyRequestKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Deletion => "deletion",
@@ -48,28 +48,28 @@ impl fmt::Display for Kind {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub enum Unit {
+pub enum PeriodUnit {
     CalendarDays,
     /// Calendar months. The period ends on the same day of the month, or on the last day of a
     /// shorter month.
     Months,
-    BusinessDays(&'static Calendar),
+    BusinessDays(&'static BusinessCalendar),
 }
 
 /// A period of time, counted from the receipt of a request.
 #[derive(Clone, Copy, Debug)]
 pub struct Period {
     pub amount: u16,
-    pub unit: Unit,
-    pub first: FirstDay,
+    pub unit: PeriodUnit,
+    pub first_day: FirstDay,
 }
 
 impl fmt::Display for Period {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let unit = match self.unit {
-            Unit::CalendarDays => "day",
-            Unit::Months => "month",
-            Unit::BusinessDays(_) => "business day",
+            PeriodUnit::CalendarDays => "day",
+            PeriodUnit::Months => "month",
+            PeriodUnit::BusinessDays(_) => "business day",
         };
         let plural = if self.amount == 1 { "" } else { "s" };
         write!(f, "{} {unit}{plural}", self.amount)
@@ -78,7 +78,7 @@ impl fmt::Display for Period {
 
 /// A statutory period and its legal source.
 #[derive(Clone, Copy, Debug)]
-pub struct Clock {
+pub struct TimeLimit {
     pub period: Period,
     pub citation: &'static str,
 }
@@ -88,18 +88,18 @@ pub struct Clock {
 /// Every supported law allows only one extension, and only if the data subject is notified of it,
 /// with the reason, within the initial period. These conditions are therefore not part of the data.
 #[derive(Clone, Copy, Debug)]
-pub struct Extension {
+pub struct ExtensionLimit {
     /// The total period from receipt, including the initial period.
-    pub in_all: Period,
+    pub total: Period,
     pub citation: &'static str,
 }
 
 /// Time limits that replace a regime's defaults for some kinds of request.
 #[derive(Clone, Copy, Debug)]
-pub struct Apart {
-    pub kinds: &'static [Kind],
-    pub answer: Clock,
-    pub extension: Option<Extension>,
+pub struct KindOverride {
+    pub kinds: &'static [PrivacyRequestKind],
+    pub response: TimeLimit,
+    pub extension: Option<ExtensionLimit>,
 }
 
 /// Whether a data subject may be asked to prove their identity before a request is fulfilled.
@@ -107,45 +107,45 @@ pub struct Apart {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verification {
     Never,
-    OnDoubt,
+    OnReasonableDoubt,
     Allowed,
 }
 
 /// A regime's rule on identity verification, and its legal source.
 #[derive(Clone, Copy, Debug)]
-pub struct Proof {
+pub struct VerificationRule {
     /// Applies to deletion, access and correction requests.
     pub requests: Verification,
     pub opt_out: Verification,
     pub citation: &'static str,
 }
 
-impl Proof {
+impl VerificationRule {
     #[must_use]
-    pub fn of(&self, kind: Kind) -> Verification {
+    pub fn for_kind(&self, kind: PrivacyRequestKind) -> Verification {
         match kind {
-            Kind::OptOut => self.opt_out,
-            Kind::Deletion | Kind::Access | Kind::Correction => self.requests,
+            PrivacyRequestKind::OptOut => self.opt_out,
+            PrivacyRequestKind::Deletion | PrivacyRequestKind::Access | PrivacyRequestKind::Correction => self.requests,
         }
     }
 }
 
 /// The data that a deletion must cover. Ordered from narrowest to widest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Scope {
+pub enum DeletionScope {
     /// Data collected from the data subject.
-    FromThePerson,
+    CollectedFromSubject,
     /// All data held about the data subject, from any source.
-    AboutThePerson,
+    AllAboutSubject,
     /// All data held about the data subject, including inferences and data that is acquired again
     /// later.
-    AboutThePersonForGood,
+    AllAboutSubjectOngoing,
 }
 
 /// A regime's deletion scope, and its legal source.
 #[derive(Clone, Copy, Debug)]
-pub struct Deletion {
-    pub scope: Scope,
+pub struct DeletionRule {
+    pub scope: DeletionScope,
     pub citation: &'static str,
 }
 
@@ -155,7 +155,7 @@ pub struct Deletion {
 /// where the date is earliest, and the last day ends in the easternmost zone, where it ends first.
 /// The deadline is then not late in any zone in which a controller may be located.
 #[derive(Clone, Copy, Debug)]
-pub struct Zones {
+pub struct TimeZones {
     /// The zone that determines the date of receipt.
     pub received_in: &'static str,
     /// The zone in which the last day ends.
@@ -164,55 +164,55 @@ pub struct Zones {
 
 /// The rules of one regime (a privacy law).
 #[derive(Clone, Copy, Debug)]
-pub struct Rules {
+pub struct RegimeRules {
     pub regime: Regime,
     /// The ID used in `spec.regimes`.
     pub id: &'static str,
     /// The display name of the jurisdiction.
-    pub place: &'static str,
+    pub jurisdiction: &'static str,
     pub title: &'static str,
     /// The kinds of request to which the law grants a right.
-    pub grants: &'static [Kind],
+    pub grants: &'static [PrivacyRequestKind],
     /// The default time limit for responding.
-    pub answer: Clock,
+    pub response: TimeLimit,
     /// The limit for extending `response`.
-    pub extension: Option<Extension>,
+    pub extension: Option<ExtensionLimit>,
     /// Time limits for specific kinds of request. Each kind appears at most once.
-    pub apart: &'static [Apart],
+    pub overrides: &'static [KindOverride],
     /// The time limit for acknowledging receipt. Does not apply to opt-outs.
-    pub acknowledge: Option<Clock>,
-    pub proof: Proof,
-    pub deletion: Deletion,
-    pub zones: Zones,
+    pub acknowledgment: Option<TimeLimit>,
+    pub verification: VerificationRule,
+    pub deletion: DeletionRule,
+    pub zones: TimeZones,
     /// How days are counted, with the legal source.
-    pub counting: &'static str,
+    pub counting_rule: &'static str,
     /// What is uncertain about these rules, and which interpretation was chosen.
-    pub uncertain: Option<&'static str>,
+    pub caveats: Option<&'static str>,
 }
 
-impl Rules {
+impl RegimeRules {
     /// Returns the time limit for responding to a request of this kind.
     #[must_use]
-    pub fn answer_to(&self, kind: Kind) -> Clock {
-        self.apart(kind).map_or(self.answer, |apart| apart.answer)
+    pub fn response_limit(&self, kind: PrivacyRequestKind) -> TimeLimit {
+        self.override_for(kind).map_or(self.response, |kind_override| kind_override.response)
     }
 
     #[must_use]
-    pub fn extension_of(&self, kind: Kind) -> Option<Extension> {
-        self.apart(kind)
-            .map_or(self.extension, |apart| apart.extension)
+    pub fn extension_limit(&self, kind: PrivacyRequestKind) -> Option<ExtensionLimit> {
+        self.override_for(kind)
+            .map_or(self.extension, |kind_override| kind_override.extension)
     }
 
-    fn apart(&self, kind: Kind) -> Option<&'static Apart> {
-        self.apart.iter().find(|apart| apart.kinds.contains(&kind))
+    fn override_for(&self, kind: PrivacyRequestKind) -> Option<&'static KindOverride> {
+        self.overrides.iter().find(|kind_override| kind_override.kinds.contains(&kind))
     }
 
     /// Returns the time limit for acknowledging a request of this kind, if there is one.
     #[must_use]
-    pub fn acknowledgement_of(&self, kind: Kind) -> Option<Clock> {
+    pub fn acknowledgment_limit(&self, kind: PrivacyRequestKind) -> Option<TimeLimit> {
         match kind {
-            Kind::OptOut => None,
-            Kind::Deletion | Kind::Access | Kind::Correction => self.acknowledge,
+            PrivacyRequestKind::OptOut => None,
+            PrivacyRequestKind::Deletion | PrivacyRequestKind::Access | PrivacyRequestKind::Correction => self.acknowledgment,
         }
     }
 }

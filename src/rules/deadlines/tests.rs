@@ -12,14 +12,14 @@ mod properties;
 
 use jiff::{Timestamp, Zoned};
 
-use super::regimes::ALL;
-use super::rules::Kind;
+use super::regimes::ALL_REGIMES;
+use super::rules::PrivacyRequestKind;
 use domicile_api::rights_workflow::Regime;
 
-const KINDS: [Kind; 4] = [Kind::Deletion, Kind::Access, Kind::Correction, Kind::OptOut];
+const KINDS: [PrivacyRequestKind; 4] = [PrivacyRequestKind::Deletion, PrivacyRequestKind::Access, PrivacyRequestKind::Correction, PrivacyRequestKind::OptOut];
 
-fn regimes() -> Vec<Regime> {
-    ALL.iter().map(|rules| rules.regime).collect()
+fn all_regimes() -> Vec<Regime> {
+    ALL_REGIMES.iter().map(|rules| rules.regime).collect()
 }
 
 /// Parses a local time with its zone, such as `2026-01-31T12:00[Europe/Berlin]`.

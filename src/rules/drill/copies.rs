@@ -8,77 +8,77 @@ use domicile_api::{PrivacyDataStore, RightsWorkflow};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt;
 
-use crate::whatif::instance_of;
+use crate::whatif::instance_name;
 
-pub(super) fn condition<'a>(conditions: &'a [Condition], kind: &str) -> Option<&'a Condition> {
+pub(super) fn find_condition<'a>(conditions: &'a [Condition], kind: &str) -> Option<&'a Condition> {
     conditions.iter().find(|c| c.type_ == kind)
 }
 
 /// Returns the primary from the quorum configuration, or else from `status.primary`.
-pub(super) fn primary(store: &PrivacyDataStore) -> Option<&str> {
+pub(super) fn current_primary(store: &PrivacyDataStore) -> Option<&str> {
     let status = store.status.as_ref()?;
-    let agreed = status.configuration.as_ref();
-    let agreed = agreed.and_then(|c| c.primary.as_deref());
-    agreed.map(instance_of).or(status.primary.as_deref())
+    let config = status.configuration.as_ref();
+    let config = config.and_then(|c| c.primary.as_deref());
+    config.map(instance_name).or(status.primary.as_deref())
 }
 
-pub(super) fn wanted(store: &PrivacyDataStore) -> usize {
+pub(super) fn desired_instances(store: &PrivacyDataStore) -> usize {
     usize::try_from(store.spec.instances()).unwrap_or(0)
 }
 
 /// Returns the instances that are not serving, except those that are being removed.
-pub(super) fn absent(store: &PrivacyDataStore) -> Vec<&InstanceStatus> {
+pub(super) fn unready_instances(store: &PrivacyDataStore) -> Vec<&InstanceStatus> {
     let Some(status) = &store.status else {
         return Vec::new();
     };
-    let all = status.instances.iter();
-    all.filter(|e| e.leaving != Some(true) && !serves(status, e))
+    let instances = status.instances.iter();
+    instances.filter(|e| e.leaving != Some(true) && !is_serving(status, e))
         .collect()
 }
 
 /// Returns whether an instance is ready in the current term. A dead instance's last status remains
 /// for a while, but has an older term.
-fn serves(status: &PrivacyDataStoreStatus, entry: &InstanceStatus) -> bool {
+fn is_serving(status: &PrivacyDataStoreStatus, instance: &InstanceStatus) -> bool {
     let term = status.configuration.as_ref().map(|c| c.term);
-    entry.ready == Some(true) && entry.term >= term
+    instance.ready == Some(true) && instance.term >= term
 }
 
 /// Returns whether the desired number of instances exists and all of them are serving.
-pub(super) fn all_serve(store: &PrivacyDataStore) -> bool {
-    let there = store.status.as_ref().map_or(0, |s| s.instances.len());
-    there >= wanted(store) && absent(store).is_empty()
+pub(super) fn all_instances_ready(store: &PrivacyDataStore) -> bool {
+    let count = store.status.as_ref().map_or(0, |s| s.instances.len());
+    count >= desired_instances(store) && unready_instances(store).is_empty()
 }
 
 /// Describes a confirmed residency violation. An `Unknown` condition does not count.
-pub(super) fn outside(store: &PrivacyDataStore) -> Option<String> {
+pub(super) fn residency_violation(store: &PrivacyDataStore) -> Option<String> {
     let conditions = &store.status.as_ref()?.conditions;
-    let resident = condition(conditions, RESIDENT).filter(|c| c.status == "False")?;
+    let resident = find_condition(conditions, RESIDENT).filter(|c| c.status == "False")?;
     Some(format!("residency violation: {}", resident.message))
 }
 
 /// Returns the instance's status message as `: message`, or an empty string.
-pub(super) fn says(entry: &InstanceStatus) -> String {
-    let said = entry.message.as_deref().filter(|m| !m.is_empty());
-    said.map_or_else(String::new, |m| format!(": {m}"))
+pub(super) fn message_suffix(instance: &InstanceStatus) -> String {
+    let message = instance.message.as_deref().filter(|m| !m.is_empty());
+    message.map_or_else(String::new, |m| format!(": {m}"))
 }
 
 /// Returns the workflows that keep their ledger in the store or erase from it. Excludes shadow
 /// workflows, which have no real requests.
-pub(super) fn resting_on<'a>(
+pub(super) fn dependent_workflows<'a>(
     store: &'a PrivacyDataStore,
     workflows: &'a [Arc<RightsWorkflow>],
 ) -> impl Iterator<Item = &'a RightsWorkflow> {
-    let named = move |workflow: &RightsWorkflow| {
+    let is_listed = move |workflow: &RightsWorkflow| {
         let mut rights = store.status.iter().flat_map(|s| &s.rights);
         rights.any(|r| r.workflow == workflow.name_any())
     };
-    let all = workflows.iter().map(AsRef::as_ref);
-    let all = all.filter(|w: &&RightsWorkflow| !w.is_shadow());
-    all.filter(move |w| w.spec.ledger_ref.name == store.name_any() || named(w))
+    let candidates = workflows.iter().map(AsRef::as_ref);
+    let candidates = candidates.filter(|w: &&RightsWorkflow| !w.is_shadow());
+    candidates.filter(move |w| w.spec.ledger_ref.name == store.name_any() || is_listed(w))
 }
 
 /// Returns the number of requests that are projected to miss their legal deadline.
-pub(super) fn projected_late(workflow: &RightsWorkflow) -> i64 {
+pub(super) fn projected_late_requests(workflow: &RightsWorkflow) -> i64 {
     let backlog = workflow.status.as_ref().and_then(|s| s.backlog.as_ref());
     backlog.map_or(0, |b| b.projected_late)
 }

@@ -18,30 +18,30 @@ pub fn next_due(
     schedule: &str,
     except: &[DayRange],
     last: Timestamp,
-    within: SignedDuration,
+    start_window: SignedDuration,
     now: Timestamp,
 ) -> Result<Timestamp, String> {
-    let except: Vec<(Date, Date)> = except.iter().map(days).collect::<Result<_, _>>()?;
-    let excepted = |at: Timestamp| {
+    let except: Vec<(Date, Date)> = except.iter().map(parse_day_range).collect::<Result<_, _>>()?;
+    let excluding_range = |at: Timestamp| {
         let day = at.to_zoned(TimeZone::UTC).date();
-        let mut all = except.iter();
-        all.find(|(from, to)| (*from..=*to).contains(&day))
+        let mut ranges = except.iter();
+        ranges.find(|(from, to)| (*from..=*to).contains(&day))
     };
     if let Some(missed) = schedule::last_due(schedule, now)?
         && missed > last
-        && now.duration_since(missed) < within
-        && excepted(missed).is_none()
-        && excepted(now).is_none()
+        && now.duration_since(missed) < start_window
+        && excluding_range(missed).is_none()
+        && excluding_range(now).is_none()
     {
         return Ok(missed);
     }
     // Start no earlier than `last`, so that a clock that was set back does not repeat a run.
     let mut after = now.max(last);
     while let Some(next) = schedule::next_due(schedule, after)? {
-        let Some((_, to)) = excepted(next) else {
+        let Some((_, to)) = excluding_range(next) else {
             return Ok(next);
         };
-        let Some(end) = end_of(*to) else { break };
+        let Some(end) = end_of_day(*to) else { break };
         after = end;
     }
     Err(format!(
@@ -50,17 +50,17 @@ pub fn next_due(
     ))
 }
 
-fn days(range: &DayRange) -> Result<(Date, Date), String> {
-    let day = |text: &str| {
+fn parse_day_range(range: &DayRange) -> Result<(Date, Date), String> {
+    let parse_day = |text: &str| {
         text.parse::<Date>().map_err(|_| {
             format!("spec.except contains the invalid date {text}: use a calendar date such as 2026-12-15")
         })
     };
-    Ok((day(&range.from)?, day(&range.to)?))
+    Ok((parse_day(&range.from)?, parse_day(&range.to)?))
 }
 
 /// Returns the last second of `day` in UTC.
-fn end_of(day: Date) -> Option<Timestamp> {
+fn end_of_day(day: Date) -> Option<Timestamp> {
     let end = day.at(23, 59, 59, 0).to_zoned(TimeZone::UTC).ok()?;
     Some(end.timestamp())
 }

@@ -11,9 +11,9 @@ use domicile_api::{PrivacyDataStore, labels};
 use domicile_failover::Configuration;
 use kube::ResourceExt;
 
-use super::copies::primary;
+use super::copies::current_primary;
 use super::{RunEnd, victims};
-use crate::whatif::{Commits, Forecast, Voter, configuration, instance_of, well, what_if};
+use crate::whatif::{CommitStatus, FailureForecast, Voter, quorum_configuration, instance_name, healthy_voters, predict_failure};
 
 /// Returns a message that names the instances that could take over if the fault hit the primary
 /// now.
@@ -24,30 +24,30 @@ pub fn forecast(store: &PrivacyDataStore, fault: &DrillFault) -> Result<String, 
     if !store.spec.other_clusters().is_empty() {
         return Err("failover drills are not supported for multi-cluster stores".to_owned());
     }
-    let Some(agreed) = configuration(store) else {
+    let Some(config) = quorum_configuration(store) else {
         let name = store.name_any();
         return Err(format!("store {name} has no primary yet"));
     };
-    let primary = instance_of(&agreed.primary);
-    if agreed.data_voters().count() < 2 {
+    let primary = instance_name(&config.primary);
+    if config.data_voters().count() < 2 {
         return Err(format!(
             "failover is not possible because {primary} is the only instance: add an instance to spec.placement"
         ));
     }
-    let hit = victims(store, fault, primary)?;
-    let heirs = successors(store, &agreed, &hit);
-    if heirs.is_empty() {
-        return Err(nobody(store, &agreed, fault, &hit));
+    let affected = affected_instances(store, fault, primary)?;
+    let candidates = failover_candidates(store, &config, &affected);
+    if candidates.is_empty() {
+        return Err(no_candidate_message(store, &config, fault, &affected));
     }
-    let takes_over = format!("{} takes over from {primary}", heirs.join(" or "));
+    let message = format!("{} takes over from {primary}", candidates.join(" or "));
     if fault.kind == FaultKind::HandOver {
-        return Ok(takes_over);
+        return Ok(message);
     }
-    let dead = agreed.data_voters().filter(|v| is_of(v, &hit));
+    let dead = config.data_voters().filter(|v| belongs_to_any(v, &affected));
     let dead: BTreeSet<Voter> = dead.cloned().collect();
-    match what_if(&agreed, &alive(store, &agreed), &dead) {
-        Forecast::Elects(_, Commits::GoOn) | Forecast::Stays(Commits::GoOn) => Ok(takes_over),
-        Forecast::Elects(_, Commits::Wait(_)) | Forecast::Stays(Commits::Wait(_)) => {
+    match predict_failure(&config, &live_voters(store, &config), &dead) {
+        FailureForecast::Failover(_, CommitStatus::Acknowledged) | FailureForecast::PrimarySurvives(CommitStatus::Acknowledged) => Ok(message),
+        FailureForecast::Failover(_, CommitStatus::Blocked(_)) | FailureForecast::PrimarySurvives(CommitStatus::Blocked(_)) => {
             let advice = match store.spec.durability {
                 Durability::Required => ": add an instance, or set spec.durability to Preferred",
                 Durability::Preferred => "",
@@ -56,8 +56,8 @@ pub fn forecast(store: &PrivacyDataStore, fault: &DrillFault) -> Result<String, 
                 "writes would block until {primary} recovers, because too few synchronous standbys would remain{advice}"
             ))
         }
-        Forecast::Down { why, .. } => Err(format!(
-            "failover from {primary} would not be possible: {why}"
+        FailureForecast::Unavailable { reason, .. } => Err(format!(
+            "failover from {primary} would not be possible: {reason}"
         )),
     }
 }
@@ -68,88 +68,88 @@ pub fn forecast(store: &PrivacyDataStore, fault: &DrillFault) -> Result<String, 
 /// drill's finding. The run is merely skipped if the store is paused or being deleted, or if the
 /// primary is outside the fault's zone or region.
 #[must_use]
-pub fn waited_in_vain(
+pub fn end_after_start_timeout(
     store: &PrivacyDataStore,
     fault: &DrillFault,
-    missing: Vec<String>,
+    blockers: Vec<String>,
 ) -> RunEnd {
-    let hits = primary(store).is_none_or(|primary| victims(store, fault, primary).is_ok());
+    let targets_primary = current_primary(store).is_none_or(|primary| affected_instances(store, fault, primary).is_ok());
     match forecast(store, fault) {
-        Err(why) if hits && !stands_aside(store) => {
-            let all: Vec<String> = std::iter::once(why).chain(missing).collect();
-            RunEnd::NotSurvived(all.join("; "))
+        Err(reason) if targets_primary && !is_paused_or_deleting(store) => {
+            let reasons: Vec<String> = std::iter::once(reason).chain(blockers).collect();
+            RunEnd::NotSurvived(reasons.join("; "))
         }
-        _ => RunEnd::NoGoodMoment(missing),
+        _ => RunEnd::NeverStarted(blockers),
     }
 }
 
-fn stands_aside(store: &PrivacyDataStore) -> bool {
+fn is_paused_or_deleting(store: &PrivacyDataStore) -> bool {
     let paused = store.annotations().get(labels::PAUSE);
     store.metadata.deletion_timestamp.is_some() || paused.is_some_and(|value| value == "true")
 }
 
 /// Returns the instances that could replace the primary, most likely first. Excludes those that the
 /// fault affects.
-fn successors(
+fn failover_candidates(
     store: &PrivacyDataStore,
-    agreed: &Configuration<Voter>,
-    hit: &[String],
+    config: &Configuration<Voter>,
+    affected: &[String],
 ) -> Vec<String> {
     let instances = store.status.iter().flat_map(|s| &s.instances);
-    let entry = |name: &str| instances.clone().find(|e| e.name == name);
-    let region = |name: &str| entry(name).and_then(|e| e.region.as_deref());
-    let home = region(instance_of(&agreed.primary));
-    let alive = alive(store, agreed);
-    let mut heirs: Vec<&Voter> = agreed
+    let status_of = |name: &str| instances.clone().find(|e| e.name == name);
+    let region = |name: &str| status_of(name).and_then(|e| e.region.as_deref());
+    let primary_region = region(instance_name(&config.primary));
+    let alive = live_voters(store, config);
+    let mut candidates: Vec<&Voter> = config
         .data_voters()
-        .filter(|v| !is_of(v, hit) && alive.contains(*v))
-        .filter(|v| agreed.may_be_primary.contains(*v))
-        .filter(|v| entry(instance_of(v)).is_none_or(|e| e.leaving != Some(true)))
+        .filter(|v| !belongs_to_any(v, affected) && alive.contains(*v))
+        .filter(|v| config.may_be_primary.contains(*v))
+        .filter(|v| status_of(instance_name(v)).is_none_or(|e| e.leaving != Some(true)))
         .collect();
-    heirs.sort_by_key(|v| {
-        let in_step = agreed.sync.members.contains(*v);
-        (region(instance_of(v)) != home, !in_step, *v)
+    candidates.sort_by_key(|v| {
+        let is_sync = config.sync.members.contains(*v);
+        (region(instance_name(v)) != primary_region, !is_sync, *v)
     });
-    let names = heirs.into_iter().map(|v| instance_of(v).to_owned());
+    let names = candidates.into_iter().map(|v| instance_name(v).to_owned());
     names.collect()
 }
 
-fn is_of(voter: &str, instances: &[String]) -> bool {
-    instances.iter().any(|name| name == instance_of(voter))
+fn belongs_to_any(voter: &str, instances: &[String]) -> bool {
+    instances.iter().any(|name| name == instance_name(voter))
 }
 
 /// Returns the healthy voters, including the witness.
-fn alive(store: &PrivacyDataStore, agreed: &Configuration<Voter>) -> BTreeSet<Voter> {
+fn live_voters(store: &PrivacyDataStore, config: &Configuration<Voter>) -> BTreeSet<Voter> {
     let status = store.status.as_ref();
-    well(agreed, status.map_or(&[], |s| &s.instances), true)
+    healthy_voters(config, status.map_or(&[], |s| &s.instances), true)
 }
 
 /// Explains why no other instance can become primary.
-fn nobody(
+fn no_candidate_message(
     store: &PrivacyDataStore,
-    agreed: &Configuration<Voter>,
+    config: &Configuration<Voter>,
     fault: &DrillFault,
-    hit: &[String],
+    affected: &[String],
 ) -> String {
-    let mut others = agreed.may_be_primary.iter();
-    if let Some(other) = others.find(|v| !is_of(v, hit)) {
-        let (other, primary) = (instance_of(other), instance_of(&agreed.primary));
+    let mut others = config.may_be_primary.iter();
+    if let Some(other) = others.find(|v| !belongs_to_any(v, affected)) {
+        let (other, primary) = (instance_name(other), instance_name(&config.primary));
         return format!(
             "failover from {primary} would not be possible: {other} is eligible for promotion but is not ready"
         );
     }
     let status = store.status.iter();
     let mut instances = status.flat_map(|s| &s.instances);
-    let primary = instances.find(|e| e.name == instance_of(&agreed.primary));
+    let primary = instances.find(|e| e.name == instance_name(&config.primary));
     let region = primary.and_then(|e| e.region.as_deref()).unwrap_or("?");
     let policy = &store.spec.residency_policy_ref.name;
-    let closer = match fault.kind {
+    let advice = match fault.kind {
         // Another instance in the same region would be lost too.
         FaultKind::RegionLost => "Permit".to_owned(),
         _ => format!("Place another instance in {region}, or permit"),
     };
     format!(
-        "residency policy {policy} does not permit promoting any standby outside {region}. {closer} a primary in a region that has a \
+        "residency policy {policy} does not permit promoting any standby outside {region}. {advice} a primary in a region that has a \
          standby"
     )
 }

@@ -25,12 +25,12 @@ mod under_way;
 mod verdict;
 mod victims;
 
-pub use begin::{Surroundings, to_begin};
+pub use begin::{StartContext, start_blockers};
 pub use due::next_due;
-pub use forecast::{forecast, waited_in_vain};
-pub use under_way::{Broken, During, is_over, must_end};
+pub use forecast::{forecast, end_after_start_timeout};
+pub use under_way::{InjectedFault, RunSnapshot, is_failover_complete, abort_reason};
 pub use verdict::{DrillOutcome, RunEnd, verdict};
-pub use victims::victims;
+pub use victims::affected_instances;
 
 #[cfg(test)]
 mod tests;

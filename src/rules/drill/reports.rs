@@ -9,7 +9,7 @@ use domicile_api::drill_record::DrillRecord;
 use serde::{Deserialize, Serialize};
 
 use crate::residency::attestation::chain::{
-    Broken, KnownElsewhere, Link, all_used, anchored, open_keys,
+    ChainError, TrustAnchors, ChainLink, check_all_keys_used, check_anchors, decode_keys,
 };
 use crate::residency::attestation::seal::{Envelope, NamedKey, PublicKey};
 
@@ -49,90 +49,90 @@ impl ReportFile {
 
 /// A report whose signature and chain link have been verified.
 #[derive(Clone, Debug, PartialEq)]
-pub struct CheckedReport {
+pub struct VerifiedReport {
     /// The hex SHA-256 of the payload, by which the next report refers to this one.
     pub digest: String,
-    pub key: String,
+    pub key_id: String,
     pub record: DrillRecord,
 }
 
 /// Verifies all signatures, links, sequence numbers and keys in a file. Returns the first error
 /// found.
-pub fn verify(file: &ReportFile, known: &KnownElsewhere) -> Result<Vec<CheckedReport>, Broken> {
+pub fn verify_reports(file: &ReportFile, anchors: &TrustAnchors) -> Result<Vec<VerifiedReport>, ChainError> {
     if file.format != FORMAT {
-        return Err(Broken::File(format!(
+        return Err(ChainError::File(format!(
             "unsupported file format: expected {FORMAT}"
         )));
     }
     if file.reports.is_empty() {
-        return Err(Broken::File("the file contains no reports".to_owned()));
+        return Err(ChainError::File("the file contains no reports".to_owned()));
     }
-    let keys = open_keys(&file.keys)?;
-    let mut checked: Vec<CheckedReport> = Vec::new();
+    let keys = decode_keys(&file.keys)?;
+    let mut verified: Vec<VerifiedReport> = Vec::new();
     for (index, envelope) in file.reports.iter().enumerate() {
-        let report = check(envelope, &keys, checked.last(), known).map_err(|why| {
-            let claims = envelope.read_as::<DrillRecord>(PAYLOAD_TYPE);
-            Broken::Entry {
+        let report = verify_report(envelope, &keys, verified.last(), anchors).map_err(|reason| {
+            let unverified = envelope.read_unverified_as::<DrillRecord>(PAYLOAD_TYPE);
+            ChainError::Entry {
                 index: index + 1,
-                claims: claims.map_or_else(|_| "unknown".to_owned(), |r| r.number.to_string()),
-                why,
+                declared_number: unverified.map_or_else(|_| "unknown".to_owned(), |r| r.number.to_string()),
+                reason,
             }
         })?;
-        checked.push(report);
+        verified.push(report);
     }
-    all_used(&keys, checked.iter().map(|c| c.key.as_str()))?;
-    let links: Vec<Link<'_>> = checked
+    check_all_keys_used(&keys, verified.iter().map(|c| c.key_id.as_str()))?;
+    let links: Vec<ChainLink<'_>> = verified
         .iter()
-        .map(|c| Link {
+        .map(|c| ChainLink {
             number: c.record.number,
             hash: &c.digest,
             previous: c.record.previous.as_deref(),
         })
         .collect();
-    anchored(&links, known)?;
-    Ok(checked)
+    check_anchors(&links, anchors)?;
+    Ok(verified)
 }
 
 /// Verifies one report and its link to `previous`.
-fn check(
+fn verify_report(
     envelope: &Envelope,
     keys: &BTreeMap<&str, PublicKey>,
-    last: Option<&CheckedReport>,
-    known: &KnownElsewhere,
-) -> Result<CheckedReport, String> {
+    previous: Option<&VerifiedReport>,
+    anchors: &TrustAnchors,
+) -> Result<VerifiedReport, String> {
     let id = envelope.keyid();
     let key = keys
         .get(id)
         .ok_or_else(|| format!("cannot verify the signature: the report is signed with key {id}, but the exported file does not contain \
             that public key"))?;
     let record: DrillRecord = envelope
-        .open_as(PAYLOAD_TYPE, key)
+        .verify_as(PAYLOAD_TYPE, key)
         .map_err(|e| e.to_string())?;
     let digest = envelope
         .payload_digest(PAYLOAD_TYPE)
         .map_err(|e| e.to_string())?;
-    trusted(id, last.map(|l| l.key.as_str()), known)?;
-    if let Some(last) = last {
-        follows(&record, last)?;
+    check_signing_key(id, previous.map(|l| l.key_id.as_str()), anchors)?;
+    if let Some(previous) = previous {
+        check_link(&record, previous)?;
     }
-    Ok(CheckedReport {
+    Ok(VerifiedReport {
         digest,
-        key: id.to_owned(),
+        key_id: id.to_owned(),
         record,
     })
 }
 
 /// Checks that `key` may sign the entry that follows one signed with `previous_key`.
-pub(crate) fn trusted(key: &str, last: Option<&str>, known: &KnownElsewhere) -> Result<(), String> {
-    if known.keys.contains(key) {
+pub(crate) fn check_signing_key(key: &str, previous_key: Option<&str>, anchors: &TrustAnchors) -> Result<(), String> {
+    if anchors.keys.contains(key) {
         return Ok(());
     }
-    match last {
-        _ if !known.keys.is_empty() => Err(format!(
+    match previous_key {
+        _ if !anchors.keys.is_empty() => Err(format!(
             "signed with key {key}, which is not one of the keys passed with --key"
         )),
-        Some(last) if last != key => Err(format!(
-            "the signing key changed from {last} to {key}: either the operator's key was replaced, or another party signed this entry. \
+        Some(previous_key) if previous_key != key => Err(format!(
+            "the signing key changed from {previous_key} to {key}: either the operator's key was replaced, or another party signed this entry. \
              If both keys belong to the operator, pass both with --key"
         )),
         _ => Ok(()),
@@ -140,20 +140,20 @@ pub(crate) fn trusted(key: &str, last: Option<&str>, known: &KnownElsewhere) -> 
 }
 
 /// Checks that `record` directly follows `previous` and belongs to the same drill.
-fn follows(record: &DrillRecord, last: &CheckedReport) -> Result<(), String> {
-    let due = last.record.number.saturating_add(1);
-    if record.number != due {
+fn check_link(record: &DrillRecord, previous: &VerifiedReport) -> Result<(), String> {
+    let expected = previous.record.number.saturating_add(1);
+    if record.number != expected {
         return Err(format!(
-            "expected report {due} after report {}: reports are missing, duplicated or out of order",
-            last.record.number
+            "expected report {expected} after report {}: reports are missing, duplicated or out of order",
+            previous.record.number
         ));
     }
-    if record.previous.as_ref() != Some(&last.digest) {
+    if record.previous.as_ref() != Some(&previous.digest) {
         return Err("the hash chain is broken: the hash that this report records for its predecessor does not match the previous report in \
             the file".to_owned());
     }
-    let of = |r: &DrillRecord| (r.namespace.clone(), r.drill.clone());
-    if of(record) != of(&last.record) {
+    let drill_id = |r: &DrillRecord| (r.namespace.clone(), r.drill.clone());
+    if drill_id(record) != drill_id(&previous.record) {
         return Err("the report belongs to a different drill than the previous report".to_owned());
     }
     Ok(())

@@ -6,32 +6,32 @@ use jiff::{SignedDuration, Timestamp};
 
 /// Returns whether the run can stop waiting for requests: the drill submits none, all are closed,
 /// or the time limit has passed.
-pub(super) fn is_over(
+pub(super) fn is_finished(
     drill: &FailoverDrillSpec,
-    client: &Progress,
+    progress: &Progress,
     since: Timestamp,
     now: Timestamp,
 ) -> bool {
     let minutes = drill.expect.requests_done_minutes.into();
-    let ended = |c: &Progress| {
+    let all_done = |c: &Progress| {
         c.requests
             .as_ref()
             .is_some_and(|r| r.done_seconds.is_some())
     };
     drill.workflow_ref.is_none()
-        || ended(client)
+        || all_done(progress)
         || now.duration_since(since) >= SignedDuration::from_mins(minutes)
 }
 
 /// Reports lost or duplicated requests and unerased subjects, once the client has finished its
 /// check.
-pub(super) fn miscounted(client: &Progress) -> Vec<String> {
-    let compared = client.phase == ClientPhase::Done;
-    let Some(requests) = client.requests.as_ref().filter(|_| compared) else {
+pub(super) fn integrity_failures(progress: &Progress) -> Vec<String> {
+    let checked = progress.phase == ClientPhase::Done;
+    let Some(requests) = progress.requests.as_ref().filter(|_| checked) else {
         return Vec::new();
     };
     let accepted = requests.accepted;
-    let all = [
+    let counts = [
         (
             requests.lost,
             format!("of {accepted} accepted requests were lost"),
@@ -46,16 +46,16 @@ pub(super) fn miscounted(client: &Progress) -> Vec<String> {
                 .to_owned(),
         ),
     ];
-    let wrong = all.into_iter().filter(|(count, _)| *count > 0);
-    wrong
-        .map(|(count, what)| format!("{count} {what}"))
+    let nonzero = counts.into_iter().filter(|(count, _)| *count > 0);
+    nonzero
+        .map(|(count, description)| format!("{count} {description}"))
         .collect()
 }
 
 /// Reports requests that were not completed in time. Applies only to a completed run, because an
 /// aborted run does not wait for them.
-pub(super) fn too_late(expect: &DrillExpectation, client: &Progress) -> Option<String> {
-    let requests = client.requests.as_ref()?;
+pub(super) fn timeout_failure(expect: &DrillExpectation, progress: &Progress) -> Option<String> {
+    let requests = progress.requests.as_ref()?;
     let minutes = expect.requests_done_minutes;
     let done = requests.done_seconds;
     if done.is_some_and(|seconds| seconds <= i64::from(minutes) * 60) {
@@ -69,8 +69,8 @@ pub(super) fn too_late(expect: &DrillExpectation, client: &Progress) -> Option<S
 }
 
 /// Returns the erasure measurements as a suffix for the success message.
-pub(super) fn success(client: &Progress) -> Option<String> {
-    let requests = client.requests.as_ref()?;
+pub(super) fn success_suffix(progress: &Progress) -> Option<String> {
+    let requests = progress.requests.as_ref()?;
     let seconds = requests.done_seconds?;
     let accepted = requests.accepted;
     Some(format!(

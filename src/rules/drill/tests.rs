@@ -34,7 +34,7 @@ fn instance(n: u32, region: &str, role: &str) -> Value {
 
 /// Returns the sample store: two instances in us-west, and one in us-east, where no primary is
 /// permitted.
-fn described() -> Value {
+fn store_json() -> Value {
     json!({
         "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore",
         "metadata": { "name": "consumers", "namespace": "records", "generation": 3 },
@@ -67,8 +67,8 @@ fn described() -> Value {
 }
 
 /// Returns the sample store with the values at the given JSON pointers replaced.
-fn with(changes: &[(&str, Value)]) -> PrivacyDataStore {
-    let mut store = described();
+fn store_with(changes: &[(&str, Value)]) -> PrivacyDataStore {
+    let mut store = store_json();
     for (pointer, value) in changes {
         *store.pointer_mut(pointer).unwrap() = value.clone();
     }
@@ -76,30 +76,30 @@ fn with(changes: &[(&str, Value)]) -> PrivacyDataStore {
 }
 
 fn store() -> PrivacyDataStore {
-    with(&[])
+    store_with(&[])
 }
 
 /// Returns a store with two instances, and a witness as the third voter.
-fn of_two(durability: &str) -> PrivacyDataStore {
-    let mut two = described();
-    two["spec"]["placement"] = json!([{ "region": "us-west", "instances": 2 }]);
-    two["spec"]["durability"] = json!(durability);
-    two["status"]["instances"] = json!([
+fn two_instance_store(durability: &str) -> PrivacyDataStore {
+    let mut store = store_json();
+    store["spec"]["placement"] = json!([{ "region": "us-west", "instances": 2 }]);
+    store["spec"]["durability"] = json!(durability);
+    store["status"]["instances"] = json!([
         instance(1, "us-west", "Primary"),
         instance(2, "us-west", "Standby")
     ]);
-    two["status"]["configuration"] = json!({
+    store["status"]["configuration"] = json!({
         "term": 4, "version": 3, "primary": "consumers-1/v1", "acks": 1, "witness": "witness",
         "voters": ["consumers-1/v1", "consumers-2/v2", "witness"],
         "syncMembers": ["consumers-2/v2"], "mayBePrimary": ["consumers-1/v1", "consumers-2/v2"],
     });
-    serde_json::from_value(two).unwrap()
+    serde_json::from_value(store).unwrap()
 }
 
 /// Returns the sample store after a failover to consumers-2.
-fn taken_over() -> PrivacyDataStore {
-    let mut after = described();
-    let status = &mut after["status"];
+fn store_after_failover() -> PrivacyDataStore {
+    let mut store = store_json();
+    let status = &mut store["status"];
     status["primary"] = json!("consumers-2");
     status["term"] = json!(5);
     status["configuration"]["term"] = json!(5);
@@ -109,7 +109,7 @@ fn taken_over() -> PrivacyDataStore {
         status["instances"][n]["role"] = json!(role);
         status["instances"][n]["term"] = json!(5);
     }
-    serde_json::from_value(after).unwrap()
+    serde_json::from_value(store).unwrap()
 }
 
 /// Returns the sample workflow with the given backlog.

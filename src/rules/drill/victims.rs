@@ -8,34 +8,34 @@ use domicile_api::privacy_data_store::InstanceStatus;
 ///
 /// Fails with a message if the primary's location is unknown, or is not the zone or region that the
 /// fault targets.
-pub fn victims(
+pub fn affected_instances(
     store: &PrivacyDataStore,
     fault: &DrillFault,
     primary: &str,
 ) -> Result<Vec<String>, String> {
-    let all = store.status.as_ref().map_or(&[][..], |s| &s.instances);
-    let place: fn(&InstanceStatus) -> Option<&str> = match fault.kind {
+    let instances = store.status.as_ref().map_or(&[][..], |s| &s.instances);
+    let location_of: fn(&InstanceStatus) -> Option<&str> = match fault.kind {
         FaultKind::PodKilled | FaultKind::HandOver | FaultKind::Frozen => {
             return Ok(vec![primary.to_owned()]);
         }
         FaultKind::ZoneLost => |e| e.zone.as_deref(),
         FaultKind::RegionLost => |e| e.region.as_deref(),
     };
-    let home = all.iter().find(|e| e.name == primary).and_then(place);
-    let Some(home) = home else {
+    let primary_location = instances.iter().find(|e| e.name == primary).and_then(location_of);
+    let Some(primary_location) = primary_location else {
         return Err(format!(
             "the location of primary {primary} is not known yet"
         ));
     };
-    let named = fault.zone.as_deref().or(fault.region.as_deref());
-    if let Some(named) = named.filter(|named| *named != home) {
+    let target = fault.zone.as_deref().or(fault.region.as_deref());
+    if let Some(target) = target.filter(|target| *target != primary_location) {
         return Err(format!(
-            "spec.fault targets {named}, but primary {primary} is in {home}"
+            "spec.fault targets {target}, but primary {primary} is in {primary_location}"
         ));
     }
-    let others = all
+    let others = instances
         .iter()
-        .filter(|e| e.name != primary && place(e) == Some(home));
+        .filter(|e| e.name != primary && location_of(e) == Some(primary_location));
     let others = others.map(|e| e.name.clone());
     Ok(std::iter::once(primary.to_owned()).chain(others).collect())
 }

@@ -1,55 +1,55 @@
 //! Tests the assignment of instances to regions and zones.
 
 use super::*;
-use crate::residency::{NodeFacts, Permissions, locate};
+use crate::residency::{NodeFacts, ResidencyPermissions, locate_node};
 use domicile_api::region::{NodeCriteria, RegionSpec};
 use domicile_api::residency_policy::{Data, Permit, ResidencyPolicySpec};
 use domicile_api::{Region, ResidencyPolicy};
 use proptest::prelude::*;
 
-fn site(region: &str, zone: &str) -> Site {
-    Site {
+fn node_in(region: &str, zone: &str) -> NodeLocation {
+    NodeLocation {
         region: region.into(),
         zone: zone.into(),
         usable: true,
     }
 }
 
-fn want(region: &str, instances: u32) -> Want {
-    Want {
+fn request(region: &str, instances: u32) -> RegionRequest {
+    RegionRequest {
         region: region.into(),
         instances,
     }
 }
 
-fn as_existing(placed: &[Placed], fixed: bool) -> Vec<Existing> {
-    placed
+fn as_existing(assignments: &[SlotAssignment], has_volume: bool) -> Vec<ExistingInstance> {
+    assignments
         .iter()
-        .map(|p| Existing {
+        .map(|p| ExistingInstance {
             slot: p.slot,
             region: p.region.clone(),
             zone: p.zone.clone(),
-            fixed,
+            has_volume,
         })
         .collect()
 }
 
 #[test]
-fn the_sample_store_spreads_over_two_western_zones_and_the_east() {
-    let sites = [
-        site("us-west", "b"),
-        site("us-west", "a"),
-        site("us-west", "c"),
-        site("us-east", "a"),
+fn spreads_sample_store_over_zones_and_regions() {
+    let nodes = [
+        node_in("us-west", "b"),
+        node_in("us-west", "a"),
+        node_in("us-west", "c"),
+        node_in("us-east", "a"),
     ];
-    let outcome = place(&[want("us-west", 2), want("us-east", 1)], &sites, &[], None);
-    let at: Vec<_> = outcome
-        .placed
+    let placement = assign_slots(&[request("us-west", 2), request("us-east", 1)], &nodes, &[], None);
+    let locations: Vec<_> = placement
+        .assignments
         .iter()
         .map(|p| (p.slot, p.region.as_str(), p.zone.as_str()))
         .collect();
     assert_eq!(
-        at,
+        locations,
         [
             (1, "us-west", "a"),
             (2, "us-west", "b"),
@@ -59,59 +59,59 @@ fn the_sample_store_spreads_over_two_western_zones_and_the_east() {
 }
 
 #[test]
-fn without_a_usable_node_it_waits_and_goes_nowhere_else() {
-    let mut closed = site("us-east", "a");
-    closed.usable = false;
-    let outcome = place(
-        &[want("us-west", 1), want("us-east", 1)],
-        &[site("us-west", "a"), closed],
+fn waits_if_region_has_no_usable_node() {
+    let mut unusable = node_in("us-east", "a");
+    unusable.usable = false;
+    let placement = assign_slots(
+        &[request("us-west", 1), request("us-east", 1)],
+        &[node_in("us-west", "a"), unusable],
         &[],
         None,
     );
-    assert_eq!(outcome.placed.len(), 1);
-    assert_eq!(outcome.waiting, [("us-east".to_owned(), 1)].into());
+    assert_eq!(placement.assignments.len(), 1);
+    assert_eq!(placement.waiting, [("us-east".to_owned(), 1)].into());
 }
 
 #[test]
-fn an_instance_with_a_volume_stays_though_its_zone_is_gone() {
-    let existing = [Existing {
+fn keeps_instance_with_volume_when_zone_is_gone() {
+    let existing = [ExistingInstance {
         slot: 1,
         region: "r".into(),
         zone: "gone".into(),
-        fixed: true,
+        has_volume: true,
     }];
-    let outcome = place(&[want("r", 1)], &[site("r", "a")], &existing, None);
-    assert_eq!(outcome.placed[0].zone, "gone");
+    let placement = assign_slots(&[request("r", 1)], &[node_in("r", "a")], &existing, None);
+    assert_eq!(placement.assignments[0].zone, "gone");
 }
 
 #[test]
-fn an_instance_without_a_volume_moves_when_its_zone_is_gone() {
-    let existing = [Existing {
+fn moves_instance_without_volume_when_zone_is_gone() {
+    let existing = [ExistingInstance {
         slot: 1,
         region: "r".into(),
         zone: "gone".into(),
-        fixed: false,
+        has_volume: false,
     }];
-    let outcome = place(&[want("r", 1)], &[site("r", "a")], &existing, None);
-    assert_eq!(outcome.placed[0].zone, "a");
+    let placement = assign_slots(&[request("r", 1)], &[node_in("r", "a")], &existing, None);
+    assert_eq!(placement.assignments[0].zone, "a");
 }
 
 #[test]
-fn the_primary_is_the_last_to_become_surplus() {
-    let existing: Vec<Existing> = (1..=3)
-        .map(|slot| Existing {
+fn primary_becomes_surplus_last() {
+    let existing: Vec<ExistingInstance> = (1..=3)
+        .map(|slot| ExistingInstance {
             slot,
             region: "r".into(),
             zone: "a".into(),
-            fixed: true,
+            has_volume: true,
         })
         .collect();
-    let outcome = place(&[want("r", 1)], &[site("r", "a")], &existing, Some(3));
+    let placement = assign_slots(&[request("r", 1)], &[node_in("r", "a")], &existing, Some(3));
     assert_eq!(
-        outcome.placed.iter().map(|p| p.slot).collect::<Vec<_>>(),
+        placement.assignments.iter().map(|p| p.slot).collect::<Vec<_>>(),
         [3]
     );
-    assert_eq!(outcome.surplus, [1, 2]);
+    assert_eq!(placement.surplus, [1, 2]);
 }
 
 const REGIONS: [&str; 4] = ["ra", "rb", "rc", "rd"];
@@ -120,21 +120,21 @@ const ZONES: [&str; 3] = ["z1", "z2", "z3"];
 /// A random cluster: Regions defined by label and provider ID, nodes on which the two may disagree,
 /// a policy, and a store's requests.
 #[derive(Clone, Debug)]
-struct World {
+struct Scenario {
     regions: Vec<Region>,
     nodes: Vec<NodeFacts>,
-    permissions: Permissions,
-    wants: Vec<Want>,
+    permissions: ResidencyPermissions,
+    requests: Vec<RegionRequest>,
 }
 
-impl World {
-    fn sites(&self) -> Vec<Site> {
+impl Scenario {
+    fn node_locations(&self) -> Vec<NodeLocation> {
         self.nodes
             .iter()
             .filter_map(|node| {
-                let region = locate(node, &self.regions).region()?.to_owned();
+                let region = locate_node(node, &self.regions).region()?.to_owned();
                 let zone = node.labels.get("zone").cloned().unwrap_or_default();
-                Some(Site {
+                Some(NodeLocation {
                     region,
                     zone,
                     usable: node.usable,
@@ -145,13 +145,13 @@ impl World {
 
     /// Returns the requests that the policy permits. Admission and planning reject the others
     /// before placement runs.
-    fn lawful(&self) -> Vec<Want> {
-        let permitted = |w: &&Want| self.permissions.permits(Data::Standby, &w.region);
-        self.wants.iter().filter(permitted).cloned().collect()
+    fn permitted_requests(&self) -> Vec<RegionRequest> {
+        let permitted = |w: &&RegionRequest| self.permissions.permits(Data::Standby, &w.region);
+        self.requests.iter().filter(permitted).cloned().collect()
     }
 }
 
-fn world() -> impl Strategy<Value = World> {
+fn any_scenario() -> impl Strategy<Value = Scenario> {
     let regions = proptest::sample::subsequence(&REGIONS, 0..=4).prop_map(|names| {
         names
             .into_iter()
@@ -174,9 +174,9 @@ fn world() -> impl Strategy<Value = World> {
             .collect::<Vec<_>>()
     });
     let node = (0..4usize, 0..4usize, 0..3usize, any::<bool>(), 0..8u8).prop_map(
-        |(label, provider, zone, usable, lie)| {
+        |(label, provider, zone, usable, mismatch)| {
             // One node in eight has a provider that contradicts its label.
-            let provider = if lie == 0 { provider } else { label };
+            let provider = if mismatch == 0 { provider } else { label };
             NodeFacts {
                 name: String::new(),
                 labels: [("region", REGIONS[label]), ("zone", ZONES[zone])]
@@ -188,7 +188,7 @@ fn world() -> impl Strategy<Value = World> {
         },
     );
     let permit = proptest::sample::subsequence(&REGIONS, 0..=4);
-    let wants = (
+    let requests = (
         proptest::sample::subsequence(&REGIONS, 1..=4),
         proptest::collection::vec(1..4u32, 4),
     );
@@ -196,7 +196,7 @@ fn world() -> impl Strategy<Value = World> {
         regions,
         proptest::collection::vec(node, 0..16),
         permit,
-        wants,
+        requests,
     )
         .prop_map(|(regions, nodes, standby, (names, counts))| {
             let permits = vec![Permit {
@@ -214,23 +214,23 @@ fn world() -> impl Strategy<Value = World> {
                     on_violation: Default::default(),
                 },
             );
-            let permissions = Permissions::resolve(&policy, &regions);
-            let wants = names
+            let permissions = ResidencyPermissions::resolve(&policy, &regions);
+            let requests = names
                 .into_iter()
                 .zip(counts)
-                .map(|(r, n)| want(r, n))
+                .map(|(r, n)| request(r, n))
                 .collect();
-            World {
+            Scenario {
                 regions,
                 nodes,
                 permissions,
-                wants,
+                requests,
             }
         })
 }
 
 /// Returns whether the counts differ by at most one.
-fn even(counts: &[usize]) -> bool {
+fn is_balanced(counts: &[usize]) -> bool {
     counts.iter().max().unwrap_or(&0) - counts.iter().min().unwrap_or(&0) <= 1
 }
 
@@ -238,74 +238,74 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(30_000))]
 
     #[test]
-    fn never_outside_spread_whenever_it_can_be_and_stable(world in world(), fixed in any::<bool>()) {
-        let sites = world.sites();
-        let wants = world.lawful();
-        let outcome = place(&wants, &sites, &[], None);
+    fn placement_is_permitted_balanced_and_stable(scenario in any_scenario(), has_volume in any::<bool>()) {
+        let nodes = scenario.node_locations();
+        let requests = scenario.permitted_requests();
+        let placement = assign_slots(&requests, &nodes, &[], None);
 
-        for p in &outcome.placed {
-            prop_assert!(world.permissions.permits(Data::Standby, &p.region), "outside: {:?}", p);
-            prop_assert!(world.regions.iter().any(|r| r.metadata.name.as_deref() == Some(p.region.as_str())));
-            prop_assert!(sites.iter().any(|s| s.usable && s.region == p.region && s.zone == p.zone), "no node: {:?}", p);
+        for p in &placement.assignments {
+            prop_assert!(scenario.permissions.permits(Data::Standby, &p.region), "outside: {:?}", p);
+            prop_assert!(scenario.regions.iter().any(|r| r.metadata.name.as_deref() == Some(p.region.as_str())));
+            prop_assert!(nodes.iter().any(|s| s.usable && s.region == p.region && s.zone == p.zone), "no node: {:?}", p);
         }
-        for w in &wants {
-            let here: Vec<&Placed> = outcome.placed.iter().filter(|p| p.region == w.region).collect();
-            let waiting = outcome.waiting.get(&w.region).copied().unwrap_or(0) as usize;
-            prop_assert_eq!(here.len() + waiting, w.instances as usize);
+        for w in &requests {
+            let in_region: Vec<&SlotAssignment> = placement.assignments.iter().filter(|p| p.region == w.region).collect();
+            let waiting = placement.waiting.get(&w.region).copied().unwrap_or(0) as usize;
+            prop_assert_eq!(in_region.len() + waiting, w.instances as usize);
             let zones: BTreeSet<&str> =
-                sites.iter().filter(|s| s.usable && s.region == w.region).map(|s| s.zone.as_str()).collect();
+                nodes.iter().filter(|s| s.usable && s.region == w.region).map(|s| s.zone.as_str()).collect();
             prop_assert_eq!(waiting > 0, zones.is_empty());
-            let counts: Vec<usize> = zones.iter().map(|z| here.iter().filter(|p| p.zone == *z).count()).collect();
-            prop_assert!(even(&counts), "not spread: {:?}", counts);
+            let counts: Vec<usize> = zones.iter().map(|z| in_region.iter().filter(|p| p.zone == *z).count()).collect();
+            prop_assert!(is_balanced(&counts), "not spread: {:?}", counts);
         }
-        let slots: BTreeSet<u32> = outcome.placed.iter().map(|p| p.slot).collect();
-        prop_assert_eq!(slots.len(), outcome.placed.len());
+        let slots: BTreeSet<u32> = placement.assignments.iter().map(|p| p.slot).collect();
+        prop_assert_eq!(slots.len(), placement.assignments.len());
 
         // The placement is stable, regardless of input order and when it is passed back as
         // `existing`.
-        let mut shuffled = sites;
+        let mut shuffled = nodes;
         shuffled.reverse();
-        prop_assert_eq!(&outcome, &place(&wants, &shuffled, &[], None));
-        let mut existing = as_existing(&outcome.placed, fixed);
+        prop_assert_eq!(&placement, &assign_slots(&requests, &shuffled, &[], None));
+        let mut existing = as_existing(&placement.assignments, has_volume);
         existing.reverse();
-        let again = place(&wants, &shuffled, &existing, outcome.placed.first().map(|p| p.slot));
-        prop_assert_eq!(&outcome.placed, &again.placed);
+        let again = assign_slots(&requests, &shuffled, &existing, placement.assignments.first().map(|p| p.slot));
+        prop_assert_eq!(&placement.assignments, &again.assignments);
         prop_assert!(again.surplus.is_empty());
     }
 
     /// When nodes and the store's size change, instances with a volume never move, no desired
     /// instance is dropped, and new instances go only to zones with a usable node.
     #[test]
-    fn edits_never_move_a_volume(before in world(), after in world()) {
-        let placed = place(&before.lawful(), &before.sites(), &[], None).placed;
-        let keep = placed.first().map(|p| p.slot);
-        let outcome = place(&after.lawful(), &after.sites(), &as_existing(&placed, true), keep);
-        for p in &outcome.placed {
+    fn edits_never_move_a_volume(before in any_scenario(), after in any_scenario()) {
+        let assignments = assign_slots(&before.permitted_requests(), &before.node_locations(), &[], None).assignments;
+        let primary_slot = assignments.first().map(|p| p.slot);
+        let placement = assign_slots(&after.permitted_requests(), &after.node_locations(), &as_existing(&assignments, true), primary_slot);
+        for p in &placement.assignments {
             prop_assert!(after.permissions.permits(Data::Standby, &p.region));
-            match placed.iter().find(|old| old.slot == p.slot) {
+            match assignments.iter().find(|old| old.slot == p.slot) {
                 Some(old) => prop_assert_eq!(old, p),
-                None => prop_assert!(after.sites().iter().any(|s| s.usable && s.region == p.region && s.zone == p.zone)),
+                None => prop_assert!(after.node_locations().iter().any(|s| s.usable && s.region == p.region && s.zone == p.zone)),
             }
         }
-        for old in &placed {
-            let kept = outcome.placed.iter().any(|p| p.slot == old.slot);
-            prop_assert!(kept != outcome.surplus.contains(&old.slot));
+        for old in &assignments {
+            let kept = placement.assignments.iter().any(|p| p.slot == old.slot);
+            prop_assert!(kept != placement.surplus.contains(&old.slot));
         }
-        if let Some(old) = placed.first() {
-            let wanted = after.lawful().iter().any(|w| w.region == old.region);
-            prop_assert_eq!(wanted, outcome.placed.iter().any(|p| p.slot == old.slot));
+        if let Some(old) = assignments.first() {
+            let requested = after.permitted_requests().iter().any(|w| w.region == old.region);
+            prop_assert_eq!(requested, placement.assignments.iter().any(|p| p.slot == old.slot));
         }
     }
 
     #[test]
-    fn the_first_primary_is_where_a_primary_may_be(world in world(), may in proptest::sample::subsequence(&REGIONS, 0..=4)) {
-        let placed = place(&world.lawful(), &world.sites(), &[], None).placed;
-        match first_primary(&placed, |r| may.contains(&r)) {
+    fn first_primary_is_in_permitted_region(scenario in any_scenario(), permitted in proptest::sample::subsequence(&REGIONS, 0..=4)) {
+        let assignments = assign_slots(&scenario.permitted_requests(), &scenario.node_locations(), &[], None).assignments;
+        match first_primary(&assignments, |r| permitted.contains(&r)) {
             Some(slot) => {
-                let region = placed.iter().find(|p| p.slot == slot).map(|p| p.region.clone()).unwrap();
-                prop_assert!(may.contains(&region.as_str()));
+                let region = assignments.iter().find(|p| p.slot == slot).map(|p| p.region.clone()).unwrap();
+                prop_assert!(permitted.contains(&region.as_str()));
             }
-            None => prop_assert!(placed.iter().all(|p| !may.contains(&p.region.as_str()))),
+            None => prop_assert!(assignments.iter().all(|p| !permitted.contains(&p.region.as_str()))),
         }
     }
 }

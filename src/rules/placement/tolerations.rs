@@ -12,12 +12,12 @@ pub fn tolerates(tolerations: &[Toleration], taints: &[Taint]) -> bool {
         .iter()
         .filter(|taint| matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute"))
         .all(|taint| {
-            let mut matching = tolerations.iter().filter(|t| matches(t, taint));
+            let mut matching = tolerations.iter().filter(|t| matches_taint(t, taint));
             matching.any(|t| t.toleration_seconds.is_none())
         })
 }
 
-fn matches(toleration: &Toleration, taint: &Taint) -> bool {
+fn matches_taint(toleration: &Toleration, taint: &Taint) -> bool {
     let effect = toleration.effect.is_none_or(|effect| {
         taint.effect
             == match effect {
@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn taints_are_tolerated_as_kubernetes_does_it() {
+    fn matches_taints_like_kubernetes() {
         let database = json!([{ "key": "dedicated", "value": "database", "effect": "NoSchedule" }]);
         for (toleration, tolerated) in [
             (json!({ "key": "dedicated", "value": "database" }), true),
@@ -78,15 +78,15 @@ mod tests {
     }
 
     #[test]
-    fn every_taint_that_repels_has_to_be_tolerated_and_for_good() {
+    fn requires_permanent_toleration_of_every_hard_taint() {
         let gpu = json!({ "key": "gpu", "operator": "Exists" });
         let taints = json!([{ "key": "gpu", "effect": "NoSchedule" }, { "key": "old", "effect": "NoExecute" }]);
         assert!(!tolerates(json!([gpu]), taints.clone()));
         let old = json!({ "key": "old", "operator": "Exists", "effect": "NoExecute" });
         assert!(tolerates(json!([gpu, old]), taints.clone()));
-        let mut briefly = old;
-        briefly["tolerationSeconds"] = json!(300);
-        assert!(!tolerates(json!([gpu, briefly]), taints));
+        let mut temporary = old;
+        temporary["tolerationSeconds"] = json!(300);
+        assert!(!tolerates(json!([gpu, temporary]), taints));
         let preferred = json!([{ "key": "slow", "effect": "PreferNoSchedule" }]);
         assert!(tolerates(json!([]), preferred));
     }

@@ -7,144 +7,144 @@ use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::file::{Begin, End, Entry, FORMAT, Signature};
-use super::{BEGINNING, Checkpoint, Loss, PAYLOAD_TYPE, digest, linked, months_before};
-use crate::drill::reports::trusted;
-use crate::residency::attestation::chain::{Broken, KnownElsewhere};
+use super::file::{ExportHeader, ExportTrailer, ExportEntry, FORMAT, CheckpointSignature};
+use super::{GENESIS_HASH, Checkpoint, LostCheckpoint, PAYLOAD_TYPE, text_digest, entry_hash, months_before};
+use crate::drill::reports::check_signing_key;
+use crate::residency::attestation::chain::{ChainError, TrustAnchors};
 
 /// Allows for clock and calendar differences between the ledger, which purges texts, and the
 /// verifier.
-const SLACK: SignedDuration = SignedDuration::from_hours(48);
+const RETENTION_TOLERANCE: SignedDuration = SignedDuration::from_hours(48);
 
 /// A checkpoint and the ID of the key that signed it.
-type Signed = (Checkpoint, String);
+type SignedCheckpoint = (Checkpoint, String);
 
 /// Verifies an exported audit log incrementally.
-pub struct Check<'a> {
-    known: &'a KnownElsewhere,
-    begin: Begin,
+pub struct AuditLogVerifier<'a> {
+    anchors: &'a TrustAnchors,
+    header: ExportHeader,
     /// The number of lines read after the header.
-    lines: usize,
-    hash: String,
+    lines_read: usize,
+    last_hash: String,
     entries: u64,
     /// The timestamps of the first and the latest entry.
-    times: Option<(Timestamp, Timestamp)>,
+    time_range: Option<(Timestamp, Timestamp)>,
     /// The number and timestamp of each entry whose text was purged.
-    gone: Vec<(u64, Timestamp)>,
-    signed: Option<Signed>,
+    purged: Vec<(u64, Timestamp)>,
+    last_signed: Option<SignedCheckpoint>,
     /// The number of the entry with the hash `anchors.since`, which was the newest at an earlier
     /// verification.
-    since: Option<u64>,
+    since_entry: Option<u64>,
     /// Whether the entry with the hash `anchors.head` has been seen.
     has_head: bool,
-    end: Option<End>,
+    trailer: Option<ExportTrailer>,
 }
 
 /// The summary of an audit log that passed verification.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CheckedRecord {
+pub struct VerifiedAuditLog {
     pub entries: u64,
     /// The timestamps of the first and the last entry.
-    pub times: (Timestamp, Timestamp),
+    pub time_range: (Timestamp, Timestamp),
     /// The number of entries whose text was purged.
-    pub gone: usize,
+    pub purged: usize,
     /// The latest checkpoint.
-    pub signed: Checkpoint,
-    pub key: String,
+    pub checkpoint: Checkpoint,
+    pub key_id: String,
 }
 
-impl<'a> Check<'a> {
+impl<'a> AuditLogVerifier<'a> {
     /// Starts verification with the file's first line. Fails if that line is not a supported audit
     /// log header.
-    pub fn begin(line: &str, known: &'a KnownElsewhere) -> Result<Self, Broken> {
-        let begin: Begin = serde_json::from_str(line)
-            .map_err(|e| Broken::File(format!("failed to parse the header line of the audit log, which may have been modified: {e}")))?;
-        if begin.format != FORMAT {
-            return Err(Broken::File(format!(
+    pub fn from_header(line: &str, anchors: &'a TrustAnchors) -> Result<Self, ChainError> {
+        let header: ExportHeader = serde_json::from_str(line)
+            .map_err(|e| ChainError::File(format!("failed to parse the header line of the audit log, which may have been modified: {e}")))?;
+        if header.format != FORMAT {
+            return Err(ChainError::File(format!(
                 "unsupported file format: expected {FORMAT}"
             )));
         }
         Ok(Self {
-            known,
-            begin,
-            lines: 0,
-            hash: BEGINNING.to_owned(),
+            anchors,
+            header,
+            lines_read: 0,
+            last_hash: GENESIS_HASH.to_owned(),
             entries: 0,
-            times: None,
-            gone: Vec::new(),
-            signed: None,
-            since: None,
+            time_range: None,
+            purged: Vec::new(),
+            last_signed: None,
+            since_entry: None,
             has_head: false,
-            end: None,
+            trailer: None,
         })
     }
 
     /// Verifies the next line, which is either an entry or the trailer.
-    pub fn line(&mut self, line: &str) -> Result<(), Broken> {
-        self.lines += 1;
-        if self.end.is_some() {
-            return Err(Broken::File(
+    pub fn push_line(&mut self, line: &str) -> Result<(), ChainError> {
+        self.lines_read += 1;
+        if self.trailer.is_some() {
+            return Err(ChainError::File(
                 "the file contains data after the end marker of the audit log".to_owned(),
             ));
         }
-        if let Ok(end) = serde_json::from_str(line) {
-            self.end = Some(end);
+        if let Ok(trailer) = serde_json::from_str(line) {
+            self.trailer = Some(trailer);
             return Ok(());
         }
-        let broken = |claims: String, why: String| Broken::Entry {
-            index: self.lines,
-            claims,
-            why,
+        let entry_error = |declared_number: String, reason: String| ChainError::Entry {
+            index: self.lines_read,
+            declared_number,
+            reason,
         };
-        let entry: Entry = serde_json::from_str(line).map_err(|e| {
-            broken(
+        let entry: ExportEntry = serde_json::from_str(line).map_err(|e| {
+            entry_error(
                 "unknown".to_owned(),
                 format!("failed to parse the entry, which may have been modified: {e}"),
             )
         })?;
         let (at, signed) = self
-            .look(&entry)
-            .map_err(|why| broken(entry.number.to_string(), why))?;
-        self.times = Some((self.times.map_or(at, |(first, _)| first), at));
+            .verify_entry(&entry)
+            .map_err(|reason| entry_error(entry.number.to_string(), reason))?;
+        self.time_range = Some((self.time_range.map_or(at, |(first, _)| first), at));
         if entry.text.is_none() {
-            self.gone.push((entry.number, at));
+            self.purged.push((entry.number, at));
         }
         if signed.is_some() {
-            self.signed = signed;
+            self.last_signed = signed;
         }
-        if self.known.since.as_ref() == Some(&entry.hash) {
-            self.since = Some(entry.number);
+        if self.anchors.since.as_ref() == Some(&entry.hash) {
+            self.since_entry = Some(entry.number);
         }
-        self.has_head |= self.known.head.as_ref() == Some(&entry.hash);
-        (self.entries, self.hash) = (entry.number, entry.hash);
+        self.has_head |= self.anchors.head.as_ref() == Some(&entry.hash);
+        (self.entries, self.last_hash) = (entry.number, entry.hash);
         Ok(())
     }
 
     /// Verifies an entry against the previous one. Returns its timestamp and, if it is signed, its
     /// checkpoint.
-    fn look(&self, entry: &Entry) -> Result<(Timestamp, Option<Signed>), String> {
-        let due = self.entries.saturating_add(1);
-        if entry.number != due {
+    fn verify_entry(&self, entry: &ExportEntry) -> Result<(Timestamp, Option<SignedCheckpoint>), String> {
+        let expected = self.entries.saturating_add(1);
+        if entry.number != expected {
             return Err(format!(
-                "expected entry {due}: entries are missing, duplicated or out of order"
+                "expected entry {expected}: entries are missing, duplicated or out of order"
             ));
         }
         let text = entry.text.as_ref();
-        if text.is_some_and(|text| digest(text) != entry.digest) {
+        if text.is_some_and(|text| text_digest(text) != entry.digest) {
             return Err(
                 "the entry's text does not match its digest, so one of them was modified"
                     .to_owned(),
             );
         }
-        if linked(&self.hash, &entry.at, &entry.digest) != entry.hash {
-            let why = "the hash chain is broken: the previous entry, or the time, digest or hash of this entry, was modified";
-            return Err(why.to_owned());
+        if entry_hash(&self.last_hash, &entry.at, &entry.digest) != entry.hash {
+            let reason = "the hash chain is broken: the previous entry, or the time, digest or hash of this entry, was modified";
+            return Err(reason.to_owned());
         }
         let signature = entry.signature.as_ref();
-        let signed = signature.map(|signature| self.open(entry, signature));
+        let signed = signature.map(|signature| self.verify_signature(entry, signature));
         let signed = signed
             .transpose()
-            .map_err(|why| format!("failed to verify the signature: {why}"))?;
+            .map_err(|reason| format!("failed to verify the signature: {reason}"))?;
         let at = entry.at.parse();
         Ok((
             at.map_err(|_| "the entry's time is not a valid timestamp".to_owned())?,
@@ -153,106 +153,106 @@ impl<'a> Check<'a> {
     }
 
     /// Verifies an entry's signature, and returns the checkpoint and the key ID.
-    fn open(&self, entry: &Entry, signature: &Value) -> Result<Signed, String> {
-        let signature = Signature::deserialize(signature).map_err(|e| e.to_string())?;
-        let key = signature.key.open().map_err(|e| e.to_string())?;
-        let said: Checkpoint = signature
+    fn verify_signature(&self, entry: &ExportEntry, signature: &Value) -> Result<SignedCheckpoint, String> {
+        let signature = CheckpointSignature::deserialize(signature).map_err(|e| e.to_string())?;
+        let key = signature.key.decode().map_err(|e| e.to_string())?;
+        let checkpoint: Checkpoint = signature
             .envelope
-            .open_as(PAYLOAD_TYPE, &key)
+            .verify_as(PAYLOAD_TYPE, &key)
             .map_err(|e| e.to_string())?;
-        let last = self.signed.as_ref();
+        let last = self.last_signed.as_ref();
         let keyid = &signature.key.keyid;
-        trusted(keyid, last.map(|(_, key)| key.as_str()), self.known)?;
-        if (&said.namespace, &said.workflow) != (&self.begin.namespace, &self.begin.workflow) {
+        check_signing_key(keyid, last.map(|(_, key)| key.as_str()), self.anchors)?;
+        if (&checkpoint.namespace, &checkpoint.workflow) != (&self.header.namespace, &self.header.workflow) {
             return Err(format!(
                 "the signature belongs to the audit log of workflow {}/{}",
-                said.namespace, said.workflow
+                checkpoint.namespace, checkpoint.workflow
             ));
         }
-        let before = last.map_or(0, |(last, _)| last.number);
-        if (said.number, &said.hash) != (entry.number, &entry.hash) {
+        let previous_signed = last.map_or(0, |(last, _)| last.number);
+        if (checkpoint.number, &checkpoint.hash) != (entry.number, &entry.hash) {
             return Err(format!(
                 "the signature does not match this entry. One of entries {} to {} was modified, and the hashes after it were recomputed",
-                before.saturating_add(1),
+                previous_signed.saturating_add(1),
                 entry.number
             ));
         }
-        let missing = said
-            .before
-            .filter(|due| *due != before && !self.is_gone(*due));
+        let missing = checkpoint
+            .previous_signed
+            .filter(|expected| *expected != previous_signed && !self.is_purged(*expected));
         match missing {
             Some(missing) => Err(format!(
                 "the previous signature, on entry {missing}, is missing"
             )),
-            None => Ok((said, keyid.clone())),
+            None => Ok((checkpoint, keyid.clone())),
         }
     }
 
     /// Returns whether an entry's text was purged, which also removes its signature.
-    fn is_gone(&self, number: u64) -> bool {
-        let found = self.gone.binary_search_by_key(&number, |(gone, _)| *gone);
+    fn is_purged(&self, number: u64) -> bool {
+        let found = self.purged.binary_search_by_key(&number, |(purged, _)| *purged);
         found.is_ok()
     }
 
     /// Runs the checks that need the whole file. `now` is used to check the retention period.
-    pub fn end(self, now: Timestamp) -> Result<CheckedRecord, Broken> {
-        let broken = |why: String| Err(Broken::File(why));
-        let Some(end) = self.end else {
-            return broken(format!(
+    pub fn finish(self, now: Timestamp) -> Result<VerifiedAuditLog, ChainError> {
+        let file_error = |reason: String| Err(ChainError::File(reason));
+        let Some(trailer) = self.trailer else {
+            return file_error(format!(
                 "the file is truncated after entry {}: download the audit log again",
                 self.entries
             ));
         };
-        let Some(times) = self.times else {
-            return broken("the audit log contains no entries".to_owned());
+        let Some(time_range) = self.time_range else {
+            return file_error("the audit log contains no entries".to_owned());
         };
-        if end.entries != self.entries {
-            return broken(format!(
+        if trailer.entries != self.entries {
+            return file_error(format!(
                 "the file ends with entry {}, but its end marker declares {} entries: entries are missing at the end",
-                self.entries, end.entries
+                self.entries, trailer.entries
             ));
         }
-        let Some((signed, key)) = self.signed else {
-            return broken("the audit log has no signed entry. The operator normally signs new entries within two minutes: download the \
+        let Some((checkpoint, key_id)) = self.last_signed else {
+            return file_error("the audit log has no signed entry. The operator normally signs new entries within two minutes: download the \
                  audit log again, and check the operator's logs if it is still unsigned".to_owned());
         };
-        if end.signed != signed.number {
-            return broken(format!("the signature of entry {} is missing", end.signed));
+        if trailer.signed != checkpoint.number {
+            return file_error(format!("the signature of entry {} is missing", trailer.signed));
         }
-        let since = self.since;
-        let unseen = |loss: &&Loss| since.is_none_or(|since| since < loss.goes_on);
-        if let Some(loss) = signed.losses.iter().find(unseen) {
-            return broken(format!(
+        let since = self.since_entry;
+        let unacknowledged = |loss: &&LostCheckpoint| since.is_none_or(|since| since < loss.resumed_at);
+        if let Some(loss) = checkpoint.losses.iter().find(unacknowledged) {
+            return file_error(format!(
                 "entry {} with hash {}, signed at {}, is no longer in the audit log: entries were modified or removed, or the ledger was \
                  restored without its latest entries. The audit log resumed from entry {}. After you have established the cause, \
                  acknowledge the gap with --since {}",
-                loss.number, loss.hash, loss.signed_at, loss.goes_on, signed.hash
+                loss.number, loss.hash, loss.signed_at, loss.resumed_at, checkpoint.hash
             ));
         }
-        for (known, found) in [
-            (&self.known.since, since.is_some()),
-            (&self.known.head, self.has_head),
+        for (anchor, found) in [
+            (&self.anchors.since, since.is_some()),
+            (&self.anchors.head, self.has_head),
         ] {
-            if let Some(hash) = known.as_ref().filter(|_| !found) {
-                return broken(format!(
+            if let Some(hash) = anchor.as_ref().filter(|_| !found) {
+                return file_error(format!(
                     "the file has no entry with hash {hash}: entries are missing at the end, or the file is a different audit log"
                 ));
             }
         }
-        let permitted = signed.gone_before.max(months_before(now, signed.months));
-        let early = |at: Timestamp| at.duration_since(permitted) > SLACK;
-        if let Some((number, at)) = self.gone.iter().find(|(_, at)| early(*at)) {
-            return broken(format!(
+        let cutoff = checkpoint.retention_cutoff.max(months_before(now, checkpoint.retention_months));
+        let purged_early = |at: Timestamp| at.duration_since(cutoff) > RETENTION_TOLERANCE;
+        if let Some((number, at)) = self.purged.iter().find(|(_, at)| purged_early(*at)) {
+            return file_error(format!(
                 "the text of entry {number}, written at {at}, was removed before the end of the retention period of {} months",
-                signed.months
+                checkpoint.retention_months
             ));
         }
-        Ok(CheckedRecord {
+        Ok(VerifiedAuditLog {
             entries: self.entries,
-            times,
-            gone: self.gone.len(),
-            signed,
-            key,
+            time_range,
+            purged: self.purged.len(),
+            checkpoint,
+            key_id,
         })
     }
 }

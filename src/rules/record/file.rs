@@ -13,7 +13,7 @@ pub const FORMAT: &str = "domicile.dev/record.v1";
 /// The first line.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Begin {
+pub struct ExportHeader {
     /// Always [`FORMAT`].
     pub format: String,
     pub namespace: String,
@@ -22,7 +22,7 @@ pub struct Begin {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Entry {
+pub struct ExportEntry {
     /// The sequence number, starting at 1.
     pub number: u64,
     /// The timestamp, exactly as it was hashed.
@@ -43,7 +43,7 @@ pub struct Entry {
 /// A signed checkpoint and the public key that verifies it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Signature {
+pub struct CheckpointSignature {
     pub key: NamedKey,
     /// A signed [`Checkpoint`](super::Checkpoint).
     pub envelope: Envelope,
@@ -52,15 +52,15 @@ pub struct Signature {
 /// The last line.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct End {
+pub struct ExportTrailer {
     pub entries: u64,
     /// The number of the last signed entry, or 0 if no entry is signed.
     pub signed: u64,
 }
 
-impl Begin {
+impl ExportHeader {
     #[must_use]
-    pub fn of(namespace: &str, workflow: &str) -> Self {
+    pub fn new(namespace: &str, workflow: &str) -> Self {
         Self {
             format: FORMAT.to_owned(),
             namespace: namespace.to_owned(),
@@ -69,9 +69,9 @@ impl Begin {
     }
 }
 
-impl End {
+impl ExportTrailer {
     /// Updates the trailer for one more exported entry.
-    pub fn count(&mut self, entry: &Entry) {
+    pub fn add_entry(&mut self, entry: &ExportEntry) {
         self.entries = entry.number;
         if entry.signature.is_some() {
             self.signed = entry.number;
@@ -80,6 +80,6 @@ impl End {
 }
 
 /// Serializes `value` as one line of JSON, including the newline.
-pub fn line(what: &impl Serialize) -> serde_json::Result<String> {
-    Ok(serde_json::to_string(what)? + "\n")
+pub fn to_json_line(value: &impl Serialize) -> serde_json::Result<String> {
+    Ok(serde_json::to_string(value)? + "\n")
 }

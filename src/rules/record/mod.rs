@@ -21,9 +21,9 @@ use crate::residency::attestation::seal::hex;
 /// The DSSE `payloadType` of a [`Checkpoint`].
 pub const PAYLOAD_TYPE: &str = "application/vnd.domicile.record.v1+json";
 /// The previous hash of the first entry.
-pub const BEGINNING: &str = "0000000000000000000000000000000000000000000000000000000000000000";
+pub const GENESIS_HASH: &str = "0000000000000000000000000000000000000000000000000000000000000000";
 /// The maximum number of lost checkpoints that a checkpoint lists. The most recent are kept.
-const LOSSES: usize = 20;
+const MAX_LOST_CHECKPOINTS: usize = 20;
 
 /// Computes an entry's hash from the previous entry's hash, its own timestamp, and the digest of
 /// its text.
@@ -31,13 +31,13 @@ const LOSSES: usize = 20;
 /// Equivalent to `printf '%s %s %s' "$PREVIOUS" "$AT" "$DIGEST" |
 /// sha256sum`. Must match the ledger's `functions/record.sql`.
 #[must_use]
-pub fn linked(before: &str, at: &str, digest: &str) -> String {
-    hex(&Sha256::digest(format!("{before} {at} {digest}")))
+pub fn entry_hash(previous_hash: &str, at: &str, digest: &str) -> String {
+    hex(&Sha256::digest(format!("{previous_hash} {at} {digest}")))
 }
 
 /// Returns the hex SHA-256 of an entry's text.
 #[must_use]
-pub fn digest(text: &str) -> String {
+pub fn text_digest(text: &str) -> String {
     hex(&Sha256::digest(text))
 }
 
@@ -55,49 +55,49 @@ pub struct Checkpoint {
     pub signed_at: Timestamp,
     /// The number of the previously signed entry. `None` if there was none or it was lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub before: Option<u64>,
+    #[serde(rename = "before")] pub previous_signed: Option<u64>,
     /// The minimum number of months for which entry texts are retained.
-    pub months: i32,
+    #[serde(rename = "months")] pub retention_months: i32,
     /// Texts older than this may have been purged, even if the retention period has since been
     /// increased.
-    pub gone_before: Timestamp,
+    #[serde(rename = "goneBefore")] pub retention_cutoff: Timestamp,
     /// Earlier checkpoints whose entries disappeared from the ledger.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub losses: Vec<Loss>,
+    pub losses: Vec<LostCheckpoint>,
 }
 
 /// A signed entry that was no longer in the ledger at the next poll.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Loss {
+pub struct LostCheckpoint {
     pub number: u64,
     pub hash: String,
     pub signed_at: Timestamp,
     /// The number of the ledger's newest entry at that time, from which the audit log resumed.
-    pub goes_on: u64,
+    #[serde(rename = "goesOn")] pub resumed_at: u64,
 }
 
 /// The end of the audit log, as the ledger reports it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-pub struct Head {
+pub struct AuditLogHead {
     /// The newest entry. `None` if the log is empty.
     #[serde(default)]
-    pub newest: Option<Place>,
+    pub newest: Option<EntryPosition>,
     /// The entry that has the number of the last checkpoint, if it exists.
     #[serde(default)]
-    pub signed: Option<SignedPlace>,
+    pub signed: Option<SignedEntry>,
 }
 
 /// The number and hash of an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct Place {
+pub struct EntryPosition {
     pub number: u64,
     pub hash: String,
 }
 
 /// The entry that the ledger currently holds at the number of the last checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct SignedPlace {
+pub struct SignedEntry {
     pub hash: String,
     /// The signature that is stored with the entry.
     #[serde(default)]
@@ -106,11 +106,11 @@ pub struct SignedPlace {
 
 /// The workflow that an audit log belongs to.
 #[derive(Clone, Copy, Debug)]
-pub struct Owner<'a> {
+pub struct AuditLogOwner<'a> {
     pub namespace: &'a str,
     pub workflow: &'a str,
     /// The workflow's retention period for entry texts.
-    pub months: i32,
+    pub retention_months: i32,
 }
 
 /// Returns the next checkpoint to sign, or `None` if nothing has changed.
@@ -118,10 +118,10 @@ pub struct Owner<'a> {
 /// A log that does not continue from `last` is still signed, because the ledger may have been
 /// restored without its latest entries. The checkpoint then records the loss.
 #[must_use]
-pub fn next(
+pub fn next_checkpoint(
     last: Option<&Checkpoint>,
-    head: &Head,
-    owner: Owner<'_>,
+    head: &AuditLogHead,
+    owner: AuditLogOwner<'_>,
     now: Timestamp,
 ) -> Option<Checkpoint> {
     let newest = head.newest.as_ref()?;
@@ -131,30 +131,30 @@ pub fn next(
         number: newest.number,
         hash: newest.hash.clone(),
         signed_at: now,
-        before: None,
-        months: owner.months,
-        gone_before: months_before(now, owner.months),
+        previous_signed: None,
+        retention_months: owner.retention_months,
+        retention_cutoff: months_before(now, owner.retention_months),
         losses: Vec::new(),
     };
     let Some(last) = last else { return Some(next) };
     next.losses.clone_from(&last.losses);
-    next.gone_before = next.gone_before.max(last.gone_before);
-    let is_there = head.signed.as_ref().is_some_and(|s| s.hash == last.hash);
-    if !is_there {
-        next.losses.push(Loss {
+    next.retention_cutoff = next.retention_cutoff.max(last.retention_cutoff);
+    let is_intact = head.signed.as_ref().is_some_and(|s| s.hash == last.hash);
+    if !is_intact {
+        next.losses.push(LostCheckpoint {
             number: last.number,
             hash: last.hash.clone(),
             signed_at: last.signed_at,
-            goes_on: newest.number,
+            resumed_at: newest.number,
         });
-        let surplus = next.losses.len().saturating_sub(LOSSES);
-        next.losses.drain(..surplus);
+        let excess = next.losses.len().saturating_sub(MAX_LOST_CHECKPOINTS);
+        next.losses.drain(..excess);
     } else if newest.number != last.number {
-        next.before = Some(last.number);
-    } else if last.months == owner.months {
+        next.previous_signed = Some(last.number);
+    } else if last.retention_months == owner.retention_months {
         return None;
     } else {
-        next.before = last.before;
+        next.previous_signed = last.previous_signed;
     }
     Some(next)
 }
@@ -162,8 +162,8 @@ pub fn next(
 /// Returns the time `months` months before `now`, saturating at the minimum timestamp.
 fn months_before(now: Timestamp, months: i32) -> Timestamp {
     let months = Span::new().try_months(months);
-    let then = months.and_then(|months| now.to_zoned(TimeZone::UTC).checked_sub(months));
-    then.map_or(Timestamp::MIN, |then| then.timestamp())
+    let earlier = months.and_then(|months| now.to_zoned(TimeZone::UTC).checked_sub(months));
+    earlier.map_or(Timestamp::MIN, |earlier| earlier.timestamp())
 }
 
 #[cfg(test)]

@@ -6,16 +6,16 @@ use std::sync::LazyLock;
 use jiff::ToSpan as _;
 use proptest::prelude::*;
 
-use super::check::{Check, CheckedRecord};
-use super::file::{Begin, End, Entry, Signature, line};
+use super::check::{AuditLogVerifier, VerifiedAuditLog};
+use super::file::{ExportHeader, ExportTrailer, ExportEntry, CheckpointSignature, to_json_line};
 use super::*;
-use crate::residency::attestation::chain::{Broken, KnownElsewhere};
+use crate::residency::attestation::chain::{ChainError, TrustAnchors};
 use crate::residency::attestation::seal::{NamedKey, SigningKey};
 
-const OWNER: Owner<'static> = Owner {
+const OWNER: AuditLogOwner<'static> = AuditLogOwner {
     namespace: "records",
     workflow: "consumers",
-    months: 24,
+    retention_months: 24,
 };
 
 fn now() -> Timestamp {
@@ -24,17 +24,17 @@ fn now() -> Timestamp {
 
 /// An in-memory audit log, with the operator's last checkpoint.
 #[derive(Clone, Default)]
-struct Ledger {
-    entries: Vec<Entry>,
+struct FakeLedger {
+    entries: Vec<ExportEntry>,
     signed: Option<Checkpoint>,
 }
 
-impl Ledger {
+impl FakeLedger {
     /// Creates a log in which every third entry and the last entry are signed.
-    fn of(entries: u64) -> Self {
+    fn with_entries(entries: u64) -> Self {
         let mut ledger = Self::default();
         for n in 1..=entries {
-            ledger.write(&format!("{{\"act\": \"approve\", \"n\": {n}}}"));
+            ledger.append(&format!("{{\"act\": \"approve\", \"n\": {n}}}"));
             if n % 3 == 0 || n == entries {
                 ledger.sign();
             }
@@ -42,14 +42,14 @@ impl Ledger {
         ledger
     }
 
-    fn write(&mut self, text: &str) {
+    fn append(&mut self, text: &str) {
         let number = u64::try_from(self.entries.len()).unwrap() + 1;
         let at = now() - 3.hours() + i64::try_from(number).unwrap().seconds();
-        let before = self.entries.last().map_or(BEGINNING, |e| &e.hash);
-        let (at, digest) = (format!("{at:.6}"), digest(text));
-        self.entries.push(Entry {
+        let previous_hash = self.entries.last().map_or(GENESIS_HASH, |e| &e.hash);
+        let (at, digest) = (format!("{at:.6}"), text_digest(text));
+        self.entries.push(ExportEntry {
             number,
-            hash: linked(before, &at, &digest),
+            hash: entry_hash(previous_hash, &at, &digest),
             at,
             digest,
             text: Some(text.to_owned()),
@@ -57,16 +57,16 @@ impl Ledger {
         });
     }
 
-    fn head(&self) -> Head {
-        let place = |e: &Entry| Place {
+    fn head(&self) -> AuditLogHead {
+        let position = |e: &ExportEntry| EntryPosition {
             number: e.number,
             hash: e.hash.clone(),
         };
         let signed = self.signed.as_ref().map_or(0, |s| s.number);
-        let at = self.entries.iter().find(|e| e.number == signed);
-        Head {
-            newest: self.entries.last().map(place),
-            signed: at.map(|e| SignedPlace {
+        let signed_entry = self.entries.iter().find(|e| e.number == signed);
+        AuditLogHead {
+            newest: self.entries.last().map(position),
+            signed: signed_entry.map(|e| SignedEntry {
                 hash: e.hash.clone(),
                 signature: None,
             }),
@@ -75,12 +75,12 @@ impl Ledger {
 
     /// Signs a checkpoint as the operator does. Returns `false` if there was nothing new to sign.
     fn sign(&mut self) -> bool {
-        let Some(next) = next(self.signed.as_ref(), &self.head(), OWNER, now()) else {
+        let Some(next) = next_checkpoint(self.signed.as_ref(), &self.head(), OWNER, now()) else {
             return false;
         };
-        let key = SigningKey::of_seed(1);
-        let signature = Signature {
-            key: NamedKey::from(&key.public()),
+        let key = SigningKey::from_seed(1);
+        let signature = CheckpointSignature {
+            key: NamedKey::from(&key.public_key()),
             envelope: key.sign_as(PAYLOAD_TYPE, &next).unwrap(),
         };
         let signature = serde_json::to_value(signature).unwrap();
@@ -89,75 +89,75 @@ impl Ledger {
         true
     }
 
-    fn file(&self) -> String {
-        let mut text = line(&Begin::of(OWNER.namespace, OWNER.workflow)).unwrap();
-        let mut end = End::default();
+    fn export(&self) -> String {
+        let mut text = to_json_line(&ExportHeader::new(OWNER.namespace, OWNER.workflow)).unwrap();
+        let mut trailer = ExportTrailer::default();
         for entry in &self.entries {
-            end.count(entry);
-            text += &line(entry).unwrap();
+            trailer.add_entry(entry);
+            text += &to_json_line(entry).unwrap();
         }
-        text + &line(&end).unwrap()
+        text + &to_json_line(&trailer).unwrap()
     }
 
     /// Recomputes the hash chain after a modification, as an attacker could.
-    fn link_again(&mut self) {
-        let mut before = BEGINNING.to_owned();
+    fn recompute_hashes(&mut self) {
+        let mut previous_hash = GENESIS_HASH.to_owned();
         for entry in &mut self.entries {
             if let Some(text) = &entry.text {
-                entry.digest = digest(text);
+                entry.digest = text_digest(text);
             }
-            entry.hash = linked(&before, &entry.at, &entry.digest);
-            before.clone_from(&entry.hash);
+            entry.hash = entry_hash(&previous_hash, &entry.at, &entry.digest);
+            previous_hash.clone_from(&entry.hash);
         }
     }
 }
 
-fn check(file: &str, known: &KnownElsewhere) -> Result<CheckedRecord, Broken> {
+fn verify_export(file: &str, anchors: &TrustAnchors) -> Result<VerifiedAuditLog, ChainError> {
     let mut lines = file.lines();
-    let mut check = Check::begin(lines.next().unwrap_or_default(), known)?;
+    let mut verifier = AuditLogVerifier::from_header(lines.next().unwrap_or_default(), anchors)?;
     for line in lines {
-        check.line(line)?;
+        verifier.push_line(line)?;
     }
-    check.end(now())
+    verifier.finish(now())
 }
 
-fn refused(file: &str) -> String {
-    let refused = check(file, &KnownElsewhere::default());
-    refused.expect_err("it was changed").to_string()
+fn verify_error(file: &str) -> String {
+    let result = verify_export(file, &TrustAnchors::default());
+    result.expect_err("it was changed").to_string()
 }
 
 #[test]
-fn a_record_holds_as_it_grows() {
-    let mut ledger = Ledger::of(10);
-    let known = KnownElsewhere {
-        keys: BTreeSet::from([SigningKey::of_seed(1).public().id()]),
+fn verifies_growing_audit_log() {
+    let mut ledger = FakeLedger::with_entries(10);
+    let anchors = TrustAnchors {
+        keys: BTreeSet::from([SigningKey::from_seed(1).public_key().id()]),
         since: Some(ledger.entries[3].hash.clone()),
         head: Some(ledger.entries[9].hash.clone()),
     };
     assert!(!ledger.sign(), "nothing is new");
-    ledger.write("not signed yet");
-    let checked = check(&ledger.file(), &known).unwrap();
-    assert_eq!((checked.entries, checked.signed.number), (11, 10));
-    assert_eq!(checked.signed.before, Some(9));
-    let strange = KnownElsewhere {
-        keys: BTreeSet::from([SigningKey::of_seed(2).public().id()]),
-        ..known
+    ledger.append("not signed yet");
+    let verified = verify_export(&ledger.export(), &anchors).unwrap();
+    assert_eq!((verified.entries, verified.checkpoint.number), (11, 10));
+    assert_eq!(verified.checkpoint.previous_signed, Some(9));
+    let wrong_key = TrustAnchors {
+        keys: BTreeSet::from([SigningKey::from_seed(2).public_key().id()]),
+        ..anchors
     };
-    let refused = check(&ledger.file(), &strange).unwrap_err().to_string();
+    let message = verify_export(&ledger.export(), &wrong_key).unwrap_err().to_string();
     assert!(
-        refused.contains("not one of the keys passed with --key"),
-        "{refused}"
+        message.contains("not one of the keys passed with --key"),
+        "{message}"
     );
 }
 
 #[test]
-fn the_first_entry_is_named_that_does_not_hold() {
-    let whole = Ledger::of(12);
-    let mut cases: Vec<(&str, Ledger, &str)> = Vec::new();
-    let mut case = |what, words, change: &dyn Fn(&mut Vec<Entry>)| {
-        let mut changed = whole.clone();
+fn names_first_invalid_entry() {
+    let intact = FakeLedger::with_entries(12);
+    let mut cases: Vec<(&str, FakeLedger, &str)> = Vec::new();
+    let mut case = |label, expected, change: &dyn Fn(&mut Vec<ExportEntry>)| {
+        let mut changed = intact.clone();
         change(&mut changed.entries);
-        cases.push((what, changed, words));
+        cases.push((label, changed, expected));
     };
     case("changed", "entry 5 of", &|e| e[4].text = Some("{}".into()));
     case(
@@ -194,56 +194,56 @@ fn the_first_entry_is_named_that_does_not_hold() {
             e[5].signature = None;
         },
     );
-    for (what, changed, words) in cases {
-        let said = refused(&changed.file());
-        assert!(said.contains(words), "{what}: {said}");
+    for (label, changed, expected) in cases {
+        let message = verify_error(&changed.export());
+        assert!(message.contains(expected), "{label}: {message}");
     }
-    let file = whole.file();
-    let cut: Vec<&str> = file.lines().take(9).collect();
-    assert!(refused(&cut.join("\n")).contains("truncated after entry 8"));
+    let file = intact.export();
+    let truncated: Vec<&str> = file.lines().take(9).collect();
+    assert!(verify_error(&truncated.join("\n")).contains("truncated after entry 8"));
 }
 
 #[test]
-fn who_knows_how_to_hash_cannot_sign() {
-    let mut changed = Ledger::of(12);
+fn detects_tampering_with_recomputed_hashes() {
+    let mut changed = FakeLedger::with_entries(12);
     changed.entries[4].text = Some("{}".into());
-    changed.link_again();
-    let said = refused(&changed.file());
+    changed.recompute_hashes();
+    let message = verify_error(&changed.export());
     assert!(
-        said.contains("One of entries 4 to 6 was modified"),
-        "{said}"
+        message.contains("One of entries 4 to 6 was modified"),
+        "{message}"
     );
     // Signing again does not hide the modification.
-    changed.write("{}");
+    changed.append("{}");
     assert!(changed.sign());
     for entry in &mut changed.entries[..12] {
         entry.signature = None;
     }
-    assert!(refused(&changed.file()).contains("entry 12 with hash"));
+    assert!(verify_error(&changed.export()).contains("entry 12 with hash"));
 }
 
 #[test]
-fn a_ledger_that_was_restored_without_its_end_goes_on_and_says_so() {
-    let mut ledger = Ledger::of(12);
+fn reports_entries_lost_in_restore() {
+    let mut ledger = FakeLedger::with_entries(12);
     ledger.entries.truncate(10);
     assert!(ledger.sign());
-    ledger.write("since then");
+    ledger.append("since then");
     assert!(ledger.sign());
-    let said = refused(&ledger.file());
-    assert!(said.contains("entry 12 with hash"), "{said}");
+    let message = verify_error(&ledger.export());
+    assert!(message.contains("entry 12 with hash"), "{message}");
     let head = &ledger.signed.as_ref().unwrap().hash;
-    assert!(said.ends_with(&format!("--since {head}")), "{said}");
-    let known = KnownElsewhere {
+    assert!(message.ends_with(&format!("--since {head}")), "{message}");
+    let anchors = TrustAnchors {
         since: Some(head.clone()),
-        ..KnownElsewhere::default()
+        ..TrustAnchors::default()
     };
-    assert_eq!(check(&ledger.file(), &known).unwrap().entries, 11);
+    assert_eq!(verify_export(&ledger.export(), &anchors).unwrap().entries, 11);
 }
 
 #[test]
-fn texts_go_when_they_were_kept_for_long_enough() {
-    let mut ledger = Ledger::of(6);
-    let forget = |ledger: &mut Ledger, months: i32| {
+fn allows_purged_texts_only_after_retention_period() {
+    let mut ledger = FakeLedger::with_entries(6);
+    let purge = |ledger: &mut FakeLedger, months: i32| {
         let mut old = ledger.clone();
         for entry in &mut old.entries[..2] {
             let at = now().to_zoned(TimeZone::UTC) - months.months();
@@ -253,55 +253,55 @@ fn texts_go_when_they_were_kept_for_long_enough() {
         for entry in &mut old.entries {
             entry.signature = None;
         }
-        old.link_again();
+        old.recompute_hashes();
         old.signed = None;
         old.sign();
         old
     };
-    let old = forget(&mut ledger, 25);
-    let checked = check(&old.file(), &KnownElsewhere::default()).unwrap();
-    assert_eq!(checked.gone, 2);
-    assert!(refused(&forget(&mut ledger, 23).file()).contains("the text of entry 1"));
+    let old = purge(&mut ledger, 25);
+    let verified = verify_export(&old.export(), &TrustAnchors::default()).unwrap();
+    assert_eq!(verified.purged, 2);
+    assert!(verify_error(&purge(&mut ledger, 23).export()).contains("the text of entry 1"));
     // Texts purged under a shorter retention period remain acceptable after it is increased.
-    let shorter = Owner {
-        months: 12,
+    let shorter = AuditLogOwner {
+        retention_months: 12,
         ..OWNER
     };
-    let first = next(None, &old.head(), shorter, now()).unwrap();
+    let first = next_checkpoint(None, &old.head(), shorter, now()).unwrap();
     let mut head = old.head();
-    head.signed = Some(SignedPlace {
+    head.signed = Some(SignedEntry {
         hash: first.hash.clone(),
         signature: None,
     });
-    let second = next(Some(&first), &head, OWNER, now()).unwrap();
-    assert_eq!((second.months, second.gone_before), (24, first.gone_before));
-    assert_eq!(next(Some(&second), &head, OWNER, now()), None);
+    let second = next_checkpoint(Some(&first), &head, OWNER, now()).unwrap();
+    assert_eq!((second.retention_months, second.retention_cutoff), (24, first.retention_cutoff));
+    assert_eq!(next_checkpoint(Some(&second), &head, OWNER, now()), None);
 }
 
-static FILE: LazyLock<String> = LazyLock::new(|| Ledger::of(9).file());
+static FILE: LazyLock<String> = LazyLock::new(|| FakeLedger::with_entries(9).export());
 
 proptest! {
     /// Verification covers every byte of the file.
     #[test]
-    fn any_change_of_a_byte_is_found(place in any::<prop::sample::Index>(), byte in b'!'..=b'~') {
+    fn detects_any_changed_byte(index in any::<prop::sample::Index>(), byte in b'!'..=b'~') {
         let mut file = FILE.clone().into_bytes();
-        let place = place.index(file.len() - 1);
-        prop_assume!(file[place] != byte);
-        file[place] = byte;
-        refused(&String::from_utf8(file).unwrap());
+        let index = index.index(file.len() - 1);
+        prop_assume!(file[index] != byte);
+        file[index] = byte;
+        verify_error(&String::from_utf8(file).unwrap());
     }
 
     #[test]
-    fn any_missing_doubled_or_moved_line_is_found(one in 0..11_usize, other in 0..11_usize, how in 0..3) {
+    fn detects_missing_duplicated_or_moved_line(from in 0..11_usize, to in 0..11_usize, mutation in 0..3) {
         let mut lines: Vec<&str> = FILE.lines().collect();
-        match how {
-            0 => drop(lines.remove(one)),
-            1 => lines.insert(other, lines[one]),
+        match mutation {
+            0 => drop(lines.remove(from)),
+            1 => lines.insert(to, lines[from]),
             _ => {
-                prop_assume!(one != other);
-                lines.swap(one, other);
+                prop_assume!(from != to);
+                lines.swap(from, to);
             }
         }
-        refused(&lines.join("\n"));
+        verify_error(&lines.join("\n"));
     }
 }

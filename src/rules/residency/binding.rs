@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{NodeFacts, Permissions, locate};
+use super::{NodeFacts, ResidencyPermissions, locate_node};
 use domicile_api::residency_policy::{Data, ResidencyPolicyStatus, ResolvedPermit};
 use domicile_api::{Region, ResidencyPolicy, labels};
 
@@ -21,11 +21,11 @@ pub const POD_KINDS: [Data; 4] = [Data::Primary, Data::Standby, Data::Worker, Da
 pub const STORE_KINDS: [Data; 2] = [Data::Primary, Data::Standby];
 /// The maximum number of nodes in a policy's status. An object in etcd is limited in size, and is
 /// sent in full on every change.
-pub const MOST_NODES: usize = 1000;
+pub const MAX_PUBLISHED_NODES: usize = 1000;
 
 /// The part of a policy's status that admission reads.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Published {
+pub struct AdmissionData {
     /// The permitted regions for each kind of data.
     pub permits: Vec<ResolvedPermit>,
     /// The nodes on which pods are permitted. `None` if there are more than
@@ -35,27 +35,27 @@ pub struct Published {
 
 /// Computes the data that admission needs to enforce `permissions`.
 #[must_use]
-pub fn publish<'a>(
-    permissions: &Permissions,
+pub fn admission_data<'a>(
+    permissions: &ResidencyPermissions,
     regions: impl IntoIterator<Item = &'a Region> + Clone,
     nodes: &[NodeFacts],
-) -> Published {
+) -> AdmissionData {
     let located: Vec<(&NodeFacts, String)> = nodes
         .iter()
-        .filter_map(|n| Some((n, locate(n, regions.clone()).region()?.to_owned())))
+        .filter_map(|n| Some((n, locate_node(n, regions.clone()).region()?.to_owned())))
         .collect();
-    let mut permits = permissions.published(regions);
+    let mut permits = permissions.resolved_permits(regions);
     for permit in &mut permits {
         // A Region may be defined by provider ID alone. Admission then recognizes it by the region
         // labels of its nodes.
-        let carried = located
+        let label_values = located
             .iter()
             .filter(|(_, region)| permit.regions.contains(region))
             .filter_map(|(node, _)| node.labels.get(labels::NODE_TOPOLOGY_REGION).cloned());
-        let all: BTreeSet<String> = permit.node_regions.drain(..).chain(carried).collect();
-        permit.node_regions = all.into_iter().collect();
+        let merged: BTreeSet<String> = permit.node_regions.drain(..).chain(label_values).collect();
+        permit.node_regions = merged.into_iter().collect();
     }
-    let on: BTreeSet<String> = located
+    let permitted_nodes: BTreeSet<String> = located
         .into_iter()
         .filter(|(_, region)| {
             POD_KINDS
@@ -64,15 +64,15 @@ pub fn publish<'a>(
         })
         .map(|(node, _)| node.name.clone())
         .collect();
-    Published {
+    AdmissionData {
         permits,
-        nodes: (on.len() <= MOST_NODES).then(|| on.into_iter().collect()),
+        nodes: (permitted_nodes.len() <= MAX_PUBLISHED_NODES).then(|| permitted_nodes.into_iter().collect()),
     }
 }
 
 /// The binding of a pod to a node, as admission sees it.
 #[derive(Clone, Copy, Debug)]
-pub struct Bound<'a> {
+pub struct PodBinding<'a> {
     pub namespace: &'a str,
     pub node: &'a str,
     /// The node's `topology.kubernetes.io/region` label, if the API server copied it to the
@@ -84,35 +84,35 @@ pub struct Bound<'a> {
 
 /// Checks a binding in a namespace labeled with `policy` against the policy's status. The error is
 /// the admission policy's denial message.
-pub fn check(policy: &ResidencyPolicy, bound: &Bound<'_>) -> Result<(), String> {
+pub fn check_binding(policy: &ResidencyPolicy, binding: &PodBinding<'_>) -> Result<(), String> {
     let name = policy.metadata.name.as_deref().unwrap_or_default();
     let status = policy.status.as_ref().filter(|s| {
         s.observed_generation
-            .is_some_and(|seen| seen >= policy.metadata.generation.unwrap_or(0))
+            .is_some_and(|observed| observed >= policy.metadata.generation.unwrap_or(0))
     });
     let Some(status) = status else {
         return Err(format!(
             "ResidencyPolicy {name} permits nothing until the operator has reconciled its current generation: check its status"
         ));
     };
-    let permitted = node_regions(status, bound.kinds);
+    let permitted = node_regions(status, binding.kinds);
     let verified = status
         .nodes
         .as_ref()
-        .is_none_or(|nodes| nodes.iter().any(|n| n == bound.node));
-    let elsewhere = bound.region.filter(|r| !permitted.contains(*r));
-    let known = bound.region.is_some() || status.nodes.is_some();
-    if verified && known && elsewhere.is_none() {
+        .is_none_or(|nodes| nodes.iter().any(|n| n == binding.node));
+    let forbidden_region = binding.region.filter(|r| !permitted.contains(*r));
+    let has_evidence = binding.region.is_some() || status.nodes.is_some();
+    if verified && has_evidence && forbidden_region.is_none() {
         return Ok(());
     }
-    let basis = basis(policy);
-    let (namespace, node) = (bound.namespace, bound.node);
+    let basis = format_basis(policy);
+    let (namespace, node) = (binding.namespace, binding.node);
     let list = if permitted.is_empty() {
         "none".to_owned()
     } else {
         permitted.into_iter().collect::<Vec<_>>().join(", ")
     };
-    Err(match elsewhere {
+    Err(match forbidden_region {
         Some(region) => format!(
             "node {node} is in region {region}, where ResidencyPolicy {name} ({basis}) does not permit pods of namespace {namespace}; \
              permitted regions: {list}"
@@ -135,7 +135,7 @@ fn node_regions(status: &ResidencyPolicyStatus, kinds: &[Data]) -> BTreeSet<Stri
 
 /// Formats the policy's basis and citation, as they appear in every denial message.
 #[must_use]
-pub fn basis(policy: &ResidencyPolicy) -> String {
+pub fn format_basis(policy: &ResidencyPolicy) -> String {
     let citation = policy.spec.citation.as_deref().unwrap_or_default();
     if citation.is_empty() {
         format!("basis {}", policy.spec.basis)
@@ -204,13 +204,13 @@ mod tests {
         policy
     }
 
-    fn resolved(
+    fn with_status(
         policy: ResidencyPolicy,
         regions: &[Region],
         nodes: &[NodeFacts],
     ) -> ResidencyPolicy {
-        let Published { permits, nodes } =
-            publish(&Permissions::resolve(&policy, regions), regions, nodes);
+        let AdmissionData { permits, nodes } =
+            admission_data(&ResidencyPermissions::resolve(&policy, regions), regions, nodes);
         ResidencyPolicy {
             status: Some(ResidencyPolicyStatus {
                 observed_generation: Some(1),
@@ -222,8 +222,8 @@ mod tests {
         }
     }
 
-    fn on<'a>(node: &'a str, region: Option<&'a str>) -> Bound<'a> {
-        Bound {
+    fn binding_to<'a>(node: &'a str, region: Option<&'a str>) -> PodBinding<'a> {
+        PodBinding {
             namespace: "records",
             node,
             region,
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_counts_by_every_witness_and_not_by_its_label() {
+    fn admits_node_only_if_all_location_signals_match() {
         let regions = [
             region("west", Some("us-west-2"), Some("aws:///us-west-2")),
             region("eu", Some("eu-1"), None),
@@ -243,84 +243,84 @@ mod tests {
             node("mute", None, Some("aws:///us-west-2a/j")),
             node("c1", Some("eu-1"), None),
         ];
-        let p = resolved(policy(&[(Data::Standby, "west")]), &regions, &nodes);
+        let p = with_status(policy(&[(Data::Standby, "west")]), &regions, &nodes);
         assert_eq!(
             p.status.as_ref().unwrap().nodes,
             Some(vec!["w1".to_owned()])
         );
-        assert_eq!(check(&p, &on("w1", Some("us-west-2"))), Ok(()));
-        assert_eq!(check(&p, &on("w1", None)), Ok(()), "before Kubernetes 1.35");
-        let words = |b| check(&p, &b).unwrap_err();
+        assert_eq!(check_binding(&p, &binding_to("w1", Some("us-west-2"))), Ok(()));
+        assert_eq!(check_binding(&p, &binding_to("w1", None)), Ok(()), "before Kubernetes 1.35");
+        let error_for = |b| check_binding(&p, &b).unwrap_err();
         assert_eq!(
-            words(on("c1", Some("eu-1"))),
+            error_for(binding_to("c1", Some("eu-1"))),
             "node c1 is in region eu-1, where ResidencyPolicy records (basis Policy: Annex 2) does not permit pods of namespace records; \
              permitted regions: us-west-2"
         );
         // The label on the request cannot be trusted if the node is unverified, unlabeled or
         // missing.
         for node in ["liar", "mute", "not-there"] {
-            assert!(words(on(node, Some("us-west-2"))).starts_with(&format!(
+            assert!(error_for(binding_to(node, Some("us-west-2"))).starts_with(&format!(
                 "node {node} is not verified to be in a region where ResidencyPolicy records"
             )));
         }
         // The node was just relabeled: the status still lists it, but the request has the new
         // label.
-        assert!(check(&p, &on("w1", Some("eu-1"))).is_err());
+        assert!(check_binding(&p, &binding_to("w1", Some("eu-1"))).is_err());
     }
 
     #[test]
-    fn a_region_by_provider_id_alone_is_known_by_what_its_nodes_carry() {
+    fn provider_id_region_publishes_its_node_labels() {
         let regions = [region("west", None, Some("aws:///us-west-2"))];
         let nodes = [node("w1", Some("oregon"), Some("aws:///us-west-2a/i"))];
-        let p = resolved(policy(&[(Data::Worker, "west")]), &regions, &nodes);
-        assert_eq!(check(&p, &on("w1", Some("oregon"))), Ok(()));
+        let p = with_status(policy(&[(Data::Worker, "west")]), &regions, &nodes);
+        assert_eq!(check_binding(&p, &binding_to("w1", Some("oregon"))), Ok(()));
     }
 
     #[test]
-    fn backups_are_no_place_to_run_and_a_stores_pod_is_no_worker() {
+    fn admits_pods_only_for_their_data_kinds() {
         let regions = [
             region("a", Some("a-1"), None),
             region("b", Some("b-1"), None),
         ];
         let nodes = [node("n", Some("a-1"), None), node("m", Some("b-1"), None)];
-        let p = resolved(
+        let p = with_status(
             policy(&[(Data::Backup, "a"), (Data::Worker, "b")]),
             &regions,
             &nodes,
         );
-        assert!(check(&p, &on("n", Some("a-1"))).is_err());
-        assert_eq!(check(&p, &on("m", Some("b-1"))), Ok(()));
-        let store = Bound {
+        assert!(check_binding(&p, &binding_to("n", Some("a-1"))).is_err());
+        assert_eq!(check_binding(&p, &binding_to("m", Some("b-1"))), Ok(()));
+        let store = PodBinding {
             kinds: &STORE_KINDS,
-            ..on("m", Some("b-1"))
+            ..binding_to("m", Some("b-1"))
         };
         assert!(
-            check(&p, &store)
+            check_binding(&p, &store)
                 .unwrap_err()
                 .ends_with("permitted regions: none")
         );
     }
 
     #[test]
-    fn with_too_many_nodes_the_label_decides_and_without_one_nothing_is_let_in() {
+    fn requires_region_label_when_node_list_is_too_long() {
         let regions = [region("west", Some("us-west-2"), None)];
-        let nodes: Vec<NodeFacts> = (0..=MOST_NODES)
+        let nodes: Vec<NodeFacts> = (0..=MAX_PUBLISHED_NODES)
             .map(|i| node(&format!("n{i}"), Some("us-west-2"), None))
             .collect();
-        let p = resolved(policy(&[(Data::Standby, "west")]), &regions, &nodes);
+        let p = with_status(policy(&[(Data::Standby, "west")]), &regions, &nodes);
         assert_eq!(p.status.as_ref().unwrap().nodes, None);
-        assert_eq!(check(&p, &on("n1", Some("us-west-2"))), Ok(()));
-        assert!(check(&p, &on("n1", None)).is_err());
+        assert_eq!(check_binding(&p, &binding_to("n1", Some("us-west-2"))), Ok(()));
+        assert!(check_binding(&p, &binding_to("n1", None)).is_err());
     }
 
     #[test]
-    fn what_is_not_resolved_permits_nothing() {
+    fn unreconciled_policy_permits_nothing() {
         let regions = [region("west", Some("us-west-2"), None)];
         let nodes = [node("w1", Some("us-west-2"), None)];
-        let mut p = resolved(policy(&[(Data::Standby, "west")]), &regions, &nodes);
+        let mut p = with_status(policy(&[(Data::Standby, "west")]), &regions, &nodes);
         p.metadata.generation = Some(2);
         assert!(
-            check(&p, &on("w1", Some("us-west-2")))
+            check_binding(&p, &binding_to("w1", Some("us-west-2")))
                 .unwrap_err()
                 .contains("until the operator has reconciled its current generation")
         );

@@ -5,7 +5,7 @@
 
 use kube::ResourceExt;
 
-use super::{NodeFacts, Permissions, Whereabouts, locate};
+use super::{NodeFacts, ResidencyPermissions, RegionMatch, locate_node};
 use domicile_api::conditions::{self, reasons};
 use domicile_api::residency_policy::Data;
 use domicile_api::{PrivacyDataStore, Region, RightsWorkflow};
@@ -13,9 +13,9 @@ use domicile_api::{PrivacyDataStore, Region, RightsWorkflow};
 /// Returns a sorted message for each instance and `spec.placement` entry of `store` that
 /// `permissions` do not permit.
 #[must_use]
-pub fn of_store<'a>(
+pub fn store_violations<'a>(
     store: &PrivacyDataStore,
-    permissions: &Permissions,
+    permissions: &ResidencyPermissions,
     regions: impl IntoIterator<Item = &'a Region>,
     nodes: &[NodeFacts],
 ) -> Vec<String> {
@@ -25,7 +25,7 @@ pub fn of_store<'a>(
         store.name_any()
     );
     let total: i32 = store.spec.instances_everywhere();
-    let usual = if total > 1 {
+    let default_kind = if total > 1 {
         Data::Standby
     } else {
         Data::Primary
@@ -33,7 +33,7 @@ pub fn of_store<'a>(
     let status = store.status.as_ref();
     let primary = status.and_then(|s| s.primary.as_deref());
     let regions: Vec<&Region> = regions.into_iter().collect();
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     // Prefer the `Resident` condition. It covers pods and volumes, whereas instance statuses have
     // less detail once an instance is being removed.
     let resident = status.and_then(|s| {
@@ -43,69 +43,69 @@ pub fn of_store<'a>(
                     .contains(&c.reason.as_str())
         })
     });
-    found.extend(resident.map(|c| format!("{name}: {}", c.message)));
-    let entries = status.iter().flat_map(|s| &s.instances);
-    for instance in entries.filter(|_| resident.is_none()) {
+    violations.extend(resident.map(|c| format!("{name}: {}", c.message)));
+    let instances = status.iter().flat_map(|s| &s.instances);
+    for instance in instances.filter(|_| resident.is_none()) {
         let data = if primary == Some(instance.name.as_str()) {
             Data::Primary
         } else {
-            usual
+            default_kind
         };
-        let what = format!("{name}: instance {}", instance.name);
+        let prefix = format!("{name}: instance {}", instance.name);
         let node = instance.node.as_deref();
         // If the node is unknown or gone, check the instance's assigned region instead.
         match node.and_then(|n| nodes.iter().find(|k| k.name == n)) {
-            Some(node) => match locate(node, regions.iter().copied()) {
-                Whereabouts::In(region) => {
-                    if let Err(refusal) = permissions.check(data, &region) {
-                        found.push(format!("{what} is on node {}: {refusal}", node.name));
+            Some(node) => match locate_node(node, regions.iter().copied()) {
+                RegionMatch::Unique(region) => {
+                    if let Err(error) = permissions.check(data, &region) {
+                        violations.push(format!("{prefix} is on node {}: {error}", node.name));
                     }
                 }
                 // The location is unknown, which the store's own condition reports.
-                Whereabouts::Unclaimed | Whereabouts::Disputed(_) => {}
+                RegionMatch::Unmatched | RegionMatch::Ambiguous(_) => {}
             },
             None => {
-                if let Some(Err(refusal)) = instance
+                if let Some(Err(error)) = instance
                     .region
                     .as_deref()
                     .map(|r| permissions.check(data, r))
                 {
-                    found.push(format!(
-                        "{what} is assigned to a region that is not permitted: {refusal}"
+                    violations.push(format!(
+                        "{prefix} is assigned to a region that is not permitted: {error}"
                     ));
                 }
             }
         }
     }
     for placement in store.spec.placement() {
-        if let Err(refusal) = permissions.check(usual, &placement.region) {
-            found.push(format!(
-                "{name}: spec.placement violates the policy: {refusal}"
+        if let Err(error) = permissions.check(default_kind, &placement.region) {
+            violations.push(format!(
+                "{name}: spec.placement violates the policy: {error}"
             ));
         }
     }
-    found.sort();
-    found
+    violations.sort();
+    violations
 }
 
 /// Returns a sorted message for each worker pool of `workflow` that `permissions` do not permit.
 #[must_use]
-pub fn of_workflow(workflow: &RightsWorkflow, permissions: &Permissions) -> Vec<String> {
+pub fn workflow_violations(workflow: &RightsWorkflow, permissions: &ResidencyPermissions) -> Vec<String> {
     let name = format!(
         "{}/{}",
         workflow.namespace().unwrap_or_default(),
         workflow.name_any()
     );
-    let mut found: Vec<String> = workflow
+    let mut violations: Vec<String> = workflow
         .spec
         .workers
         .pools
         .iter()
         .filter_map(|pool| permissions.check(Data::Worker, &pool.region).err())
-        .map(|refusal| format!("{name}: workers: {refusal}"))
+        .map(|error| format!("{name}: workers: {error}"))
         .collect();
-    found.sort();
-    found
+    violations.sort();
+    violations
 }
 
 #[cfg(test)]
@@ -115,7 +115,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn it_says_which_instance_is_where_it_may_not_be_and_by_which_policy() {
+    fn names_violating_instances_and_policy() {
         let regions: Vec<Region> = ["west", "eu"]
             .iter()
             .map(|name| {
@@ -147,16 +147,16 @@ mod tests {
             ] },
         }))
         .unwrap();
-        let permissions = Permissions::resolve(&policy, &regions);
-        let refusal = "region eu is not permitted for Standby by ResidencyPolicy records (basis Policy); permitted for Standby: west";
+        let permissions = ResidencyPermissions::resolve(&policy, &regions);
+        let error = "region eu is not permitted for Standby by ResidencyPolicy records (basis Policy); permitted for Standby: west";
         assert_eq!(
-            of_store(&store, &permissions, &regions, &nodes),
+            store_violations(&store, &permissions, &regions, &nodes),
             [
-                format!("n/s: instance s-3 is on node c: {refusal}"),
+                format!("n/s: instance s-3 is on node c: {error}"),
                 format!(
-                    "n/s: instance s-4 is assigned to a region that is not permitted: {refusal}"
+                    "n/s: instance s-4 is assigned to a region that is not permitted: {error}"
                 ),
-                format!("n/s: spec.placement violates the policy: {refusal}"),
+                format!("n/s: spec.placement violates the policy: {error}"),
             ]
         );
         // Violations in the `Resident` condition are not repeated.
@@ -164,10 +164,10 @@ mod tests {
                                 "lastTransitionTime": "2026-01-01T00:00:00Z" }]);
         store.status.as_mut().unwrap().conditions = serde_json::from_value(resident).unwrap();
         assert_eq!(
-            of_store(&store, &permissions, &regions, &nodes),
+            store_violations(&store, &permissions, &regions, &nodes),
             [
                 "n/s: s-3 is on node c".to_owned(),
-                format!("n/s: spec.placement violates the policy: {refusal}"),
+                format!("n/s: spec.placement violates the policy: {error}"),
             ]
         );
     }

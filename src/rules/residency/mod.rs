@@ -15,7 +15,7 @@ pub mod violations;
 pub mod volumes;
 pub mod whereabouts;
 
-pub use permissions::{Permissions, RegionRefusal};
+pub use permissions::{ResidencyPermissions, RegionNotPermittedError};
 pub use whereabouts::{
-    Account, NodeFacts, Whereabouts, accounts, has_prefix, locate, told_by_labels,
+    SignalCheck, NodeFacts, RegionMatch, check_signals, has_provider_id_prefix, locate_node, is_identified_by_labels,
 };

@@ -11,21 +11,21 @@ use domicile_api::{Region, ResidencyPolicy, labels};
 
 /// A policy with its jurisdictions resolved against the existing Regions.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Permissions {
+pub struct ResidencyPermissions {
     policy: String,
     basis: Basis,
     citation: String,
     regions: BTreeMap<Data, BTreeSet<String>>,
     /// The regions and jurisdictions that the policy names but no Region defines.
-    unknown: BTreeSet<String>,
+    undefined: BTreeSet<String>,
     /// The permissions of the namespace's own policy, which are an upper bound.
-    ceiling: Option<Box<Permissions>>,
+    namespace_limit: Option<Box<ResidencyPermissions>>,
 }
 
 /// The policy does not permit a kind of data in a region.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("region {region} is not permitted for {data} by ResidencyPolicy {policy} (basis {basis}{}); permitted for {data}: {}", cite(.citation), list(.permitted))]
-pub struct RegionRefusal {
+#[error("region {region} is not permitted for {data} by ResidencyPolicy {policy} (basis {basis}{}); permitted for {data}: {}", citation_suffix(.citation), format_regions(.permitted))]
+pub struct RegionNotPermittedError {
     pub region: String,
     pub data: Data,
     /// The name of the denying policy.
@@ -38,7 +38,7 @@ pub struct RegionRefusal {
     pub permitted: Vec<String>,
 }
 
-fn cite(citation: &str) -> String {
+fn citation_suffix(citation: &str) -> String {
     if citation.is_empty() {
         String::new()
     } else {
@@ -46,7 +46,7 @@ fn cite(citation: &str) -> String {
     }
 }
 
-fn list(regions: &[String]) -> String {
+fn format_regions(regions: &[String]) -> String {
     if regions.is_empty() {
         "nowhere".to_owned()
     } else {
@@ -54,38 +54,38 @@ fn list(regions: &[String]) -> String {
     }
 }
 
-impl Permissions {
+impl ResidencyPermissions {
     /// Resolves `policy` against the given Regions.
     #[must_use]
     pub fn resolve<'a>(
         policy: &ResidencyPolicy,
         regions: impl IntoIterator<Item = &'a Region>,
     ) -> Self {
-        let known: BTreeMap<&str, &Region> = regions
+        let defined: BTreeMap<&str, &Region> = regions
             .into_iter()
             .filter_map(|r| Some((r.metadata.name.as_deref()?, r)))
             .collect();
         let mut permitted: BTreeMap<Data, BTreeSet<String>> = BTreeMap::new();
-        let mut unknown = BTreeSet::new();
+        let mut undefined = BTreeSet::new();
         for permit in &policy.spec.permits {
             let set = permitted.entry(permit.data).or_default();
             for name in &permit.regions {
                 // An undefined Region stays permitted, so that a policy and its Regions can be
                 // applied in any order. No node can be in it, so no data can go there.
                 set.insert(name.clone());
-                if !known.contains_key(name.as_str()) {
-                    unknown.insert(format!("region {name}"));
+                if !defined.contains_key(name.as_str()) {
+                    undefined.insert(format!("region {name}"));
                 }
             }
             for jurisdiction in &permit.jurisdictions {
-                let mut found = known
+                let mut matching = defined
                     .iter()
                     .filter(|(_, r)| r.spec.jurisdictions.contains(jurisdiction))
                     .peekable();
-                if found.peek().is_none() {
-                    unknown.insert(format!("jurisdiction {jurisdiction}"));
+                if matching.peek().is_none() {
+                    undefined.insert(format!("jurisdiction {jurisdiction}"));
                 }
-                set.extend(found.map(|(name, _)| (*name).to_owned()));
+                set.extend(matching.map(|(name, _)| (*name).to_owned()));
             }
         }
         Self {
@@ -93,16 +93,16 @@ impl Permissions {
             basis: policy.spec.basis,
             citation: policy.spec.citation.clone().unwrap_or_default(),
             regions: permitted,
-            unknown,
-            ceiling: None,
+            undefined,
+            namespace_limit: None,
         }
     }
 
     /// Restricts these permissions to what `limit` also permits.
     #[must_use]
-    pub fn under(self, ceiling: Self) -> Self {
+    pub fn limited_by(self, limit: Self) -> Self {
         Self {
-            ceiling: Some(Box::new(ceiling)),
+            namespace_limit: Some(Box::new(limit)),
             ..self
         }
     }
@@ -110,7 +110,7 @@ impl Permissions {
     /// Returns whether `other` permits everything that this policy permits, ignoring namespace
     /// limits.
     #[must_use]
-    pub fn lies_within(&self, other: &Self) -> bool {
+    pub fn is_subset_of(&self, other: &Self) -> bool {
         self.regions.iter().all(|(data, regions)| {
             regions.is_empty()
                 || other
@@ -121,7 +121,7 @@ impl Permissions {
     }
 
     #[must_use]
-    pub fn policy(&self) -> &str {
+    pub fn policy_name(&self) -> &str {
         &self.policy
     }
 
@@ -138,7 +138,7 @@ impl Permissions {
             .get(&data)
             .is_some_and(|regions| regions.contains(region))
             && self
-                .ceiling
+                .namespace_limit
                 .as_ref()
                 .is_none_or(|c| c.permits(data, region))
     }
@@ -151,7 +151,7 @@ impl Permissions {
             .flatten()
             .map(String::as_str)
             .filter(move |region| {
-                self.ceiling
+                self.namespace_limit
                     .as_ref()
                     .is_none_or(|c| c.permits(data, region))
             })
@@ -164,16 +164,16 @@ impl Permissions {
 
     /// Like [`Self::permits`], but returns an error that names the policy, its basis and the
     /// permitted regions.
-    pub fn check(&self, data: Data, region: &str) -> Result<(), Box<RegionRefusal>> {
+    pub fn check(&self, data: Data, region: &str) -> Result<(), Box<RegionNotPermittedError>> {
         if self.permits(data, region) {
             return Ok(());
         }
-        let own = self.regions.get(&data).is_some_and(|r| r.contains(region));
-        if let Some(ceiling) = self.ceiling.as_ref().filter(|_| own) {
+        let permitted_by_policy = self.regions.get(&data).is_some_and(|r| r.contains(region));
+        if let Some(limit) = self.namespace_limit.as_ref().filter(|_| permitted_by_policy) {
             // Name the policy that denies the region, not the one that permits it.
-            return ceiling.check(data, region);
+            return limit.check(data, region);
         }
-        Err(Box::new(RegionRefusal {
+        Err(Box::new(RegionNotPermittedError {
             region: region.to_owned(),
             data,
             policy: self.policy.clone(),
@@ -185,14 +185,14 @@ impl Permissions {
 
     /// Returns the regions and jurisdictions that the policy names but no Region defines, sorted
     /// and formatted for display.
-    pub fn unknown(&self) -> impl Iterator<Item = &str> {
-        self.unknown.iter().map(String::as_str)
+    pub fn undefined_references(&self) -> impl Iterator<Item = &str> {
+        self.undefined.iter().map(String::as_str)
     }
 
     /// Returns the permits for the policy's status, which admission reads. Includes only Regions
     /// that exist.
     #[must_use]
-    pub fn published<'a>(
+    pub fn resolved_permits<'a>(
         &self,
         regions: impl IntoIterator<Item = &'a Region>,
     ) -> Vec<ResolvedPermit> {
@@ -230,10 +230,10 @@ impl Permissions {
 
 /// Returns the denial message for a store whose policy permits more than its namespace's policy.
 #[must_use]
-pub fn beyond_ceiling(policy: &str, ceiling: &str, namespace: &str) -> String {
+pub fn exceeds_limit_message(policy: &str, limit_policy: &str, namespace: &str) -> String {
     format!(
-        "ResidencyPolicy {policy} permits more than ResidencyPolicy {ceiling}, which is the limit for namespace {namespace} (set by its \
-         label {}): use {ceiling}, or a policy that is at least as strict",
+        "ResidencyPolicy {policy} permits more than ResidencyPolicy {limit_policy}, which is the limit for namespace {namespace} (set by its \
+         label {}): use {limit_policy}, or a policy that is at least as strict",
         labels::RESIDENCY
     )
 }
@@ -241,7 +241,7 @@ pub fn beyond_ceiling(policy: &str, ceiling: &str, namespace: &str) -> String {
 /// Returns whether a namespace with these labels may use a policy with this selector. Without a
 /// selector, every namespace may.
 #[must_use]
-pub fn namespace_permitted(
+pub fn is_namespace_permitted(
     selector: Option<&NamespaceSelector>,
     labels: &BTreeMap<String, String>,
 ) -> bool {
@@ -289,17 +289,17 @@ mod tests {
     }
 
     fn permit(data: Data, regions: &[&str], jurisdictions: &[&str]) -> Permit {
-        let own = |s: &[&str]| s.iter().map(|&x| x.to_owned()).collect();
+        let to_owned = |s: &[&str]| s.iter().map(|&x| x.to_owned()).collect();
         Permit {
             data,
-            regions: own(regions),
-            jurisdictions: own(jurisdictions),
+            regions: to_owned(regions),
+            jurisdictions: to_owned(jurisdictions),
         }
     }
 
     #[test]
-    fn the_refusal_names_region_policy_basis_and_what_is_permitted() {
-        let p = Permissions::resolve(
+    fn error_names_region_policy_basis_and_alternatives() {
+        let p = ResidencyPermissions::resolve(
             &policy(vec![permit(Data::Standby, &["us-east", "us-west"], &[])]),
             &[],
         );
@@ -316,57 +316,57 @@ mod tests {
     }
 
     #[test]
-    fn jurisdictions_are_the_regions_that_list_them() {
+    fn jurisdiction_resolves_to_regions_that_list_it() {
         let regions = [
             region("west", &["US", "US-CA"]),
             region("east", &["US"]),
             region("eu", &["DE"]),
         ];
-        let p = Permissions::resolve(
+        let p = ResidencyPermissions::resolve(
             &policy(vec![permit(Data::Worker, &[], &["US-CA", "FR"])]),
             &regions,
         );
         assert!(p.permits(Data::Worker, "west") && !p.permits(Data::Worker, "east"));
-        assert_eq!(p.unknown().collect::<Vec<_>>(), ["jurisdiction FR"]);
-        assert_eq!(p.published(&regions)[0].node_regions, ["west-1"]);
+        assert_eq!(p.undefined_references().collect::<Vec<_>>(), ["jurisdiction FR"]);
+        assert_eq!(p.resolved_permits(&regions)[0].node_regions, ["west-1"]);
     }
 
     #[test]
-    fn under_a_ceiling_is_what_both_permit_and_the_one_that_refuses_is_named() {
+    fn limit_intersects_and_error_names_denying_policy() {
         let wide = policy(vec![permit(Data::Standby, &["a", "b"], &[])]);
         let mut narrow = policy(vec![permit(Data::Standby, &["a"], &[])]);
         narrow.metadata.name = Some("ceiling".into());
         let (wide, narrow) = (
-            Permissions::resolve(&wide, &[]),
-            Permissions::resolve(&narrow, &[]),
+            ResidencyPermissions::resolve(&wide, &[]),
+            ResidencyPermissions::resolve(&narrow, &[]),
         );
-        assert!(narrow.lies_within(&wide) && !wide.lies_within(&narrow));
-        assert!(narrow.lies_within(&narrow));
-        let both = wide.under(narrow);
+        assert!(narrow.is_subset_of(&wide) && !wide.is_subset_of(&narrow));
+        assert!(narrow.is_subset_of(&narrow));
+        let both = wide.limited_by(narrow);
         assert_eq!(both.regions(Data::Standby).collect::<Vec<_>>(), ["a"]);
-        let names = |region| both.check(Data::Standby, region).unwrap_err().policy;
+        let denying_policy = |region| both.check(Data::Standby, region).unwrap_err().policy;
         assert_eq!(
-            (names("b").as_str(), names("c").as_str()),
+            (denying_policy("b").as_str(), denying_policy("c").as_str()),
             ("ceiling", "records")
         );
     }
 
     #[test]
-    fn a_namespace_needs_every_label() {
+    fn namespace_must_match_every_selector_label() {
         let selector = NamespaceSelector {
             match_labels: [("team".to_owned(), "records".to_owned())].into(),
         };
-        let with = |k: &str, v: &str| [(k.to_owned(), v.to_owned())].into();
-        assert!(namespace_permitted(None, &BTreeMap::new()));
-        assert!(namespace_permitted(
+        let labels_with = |k: &str, v: &str| [(k.to_owned(), v.to_owned())].into();
+        assert!(is_namespace_permitted(None, &BTreeMap::new()));
+        assert!(is_namespace_permitted(
             Some(&selector),
-            &with("team", "records")
+            &labels_with("team", "records")
         ));
-        assert!(!namespace_permitted(
+        assert!(!is_namespace_permitted(
             Some(&selector),
-            &with("team", "other")
+            &labels_with("team", "other")
         ));
-        assert!(!namespace_permitted(Some(&selector), &BTreeMap::new()));
+        assert!(!is_namespace_permitted(Some(&selector), &BTreeMap::new()));
     }
 
     fn any_permit() -> impl Strategy<Value = Permit> {
@@ -387,16 +387,16 @@ mod tests {
         /// A limited policy permits only what both policies permit, and a policy that is a subset
         /// of its limit loses nothing.
         #[test]
-        fn a_ceiling_only_takes_away(own in proptest::collection::vec(any_permit(), 0..5), above in proptest::collection::vec(any_permit(), 0..5)) {
+        fn namespace_limit_only_restricts(own in proptest::collection::vec(any_permit(), 0..5), limit in proptest::collection::vec(any_permit(), 0..5)) {
             let regions = [region("a", &["US"]), region("b", &["DE"]), region("c", &["US", "FR"])];
-            let own = Permissions::resolve(&policy(own), &regions);
-            let above = Permissions::resolve(&policy(above), &regions);
-            let both = own.clone().under(above.clone());
+            let own = ResidencyPermissions::resolve(&policy(own), &regions);
+            let limit = ResidencyPermissions::resolve(&policy(limit), &regions);
+            let both = own.clone().limited_by(limit.clone());
             for data in [Data::Primary, Data::Standby, Data::Worker] {
                 for name in ["a", "b", "c", "d"] {
-                    prop_assert_eq!(both.permits(data, name), own.permits(data, name) && above.permits(data, name));
+                    prop_assert_eq!(both.permits(data, name), own.permits(data, name) && limit.permits(data, name));
                     prop_assert_eq!(both.check(data, name).is_ok(), both.permits(data, name));
-                    if own.lies_within(&above) {
+                    if own.is_subset_of(&limit) {
                         prop_assert_eq!(both.permits(data, name), own.permits(data, name));
                     }
                 }
@@ -406,22 +406,22 @@ mod tests {
         /// Also checks that every permitted region is listed in the policy, by name or by
         /// jurisdiction.
         #[test]
-        fn permits_only_ever_add(permits in proptest::collection::vec(any_permit(), 0..5), extra in any_permit()) {
+        fn adding_permit_never_restricts(permits in proptest::collection::vec(any_permit(), 0..5), extra in any_permit()) {
             let regions = [region("a", &["US"]), region("b", &["DE"]), region("c", &["US", "FR"])];
-            let before = Permissions::resolve(&policy(permits.clone()), &regions);
+            let before = ResidencyPermissions::resolve(&policy(permits.clone()), &regions);
             let mut more = permits.clone();
             more.push(extra);
-            let after = Permissions::resolve(&policy(more), &regions);
+            let after = ResidencyPermissions::resolve(&policy(more), &regions);
             for data in [Data::Primary, Data::Standby, Data::Worker, Data::Backup] {
                 for name in ["a", "b", "c", "d", "e"] {
                     if before.permits(data, name) {
                         prop_assert!(after.permits(data, name));
-                        let written = permits.iter().filter(|p| p.data == data).any(|p| {
+                        let listed = permits.iter().filter(|p| p.data == data).any(|p| {
                             p.regions.iter().any(|r| r == name)
                                 || regions.iter().any(|r| r.metadata.name.as_deref() == Some(name)
                                     && r.spec.jurisdictions.iter().any(|j| p.jurisdictions.contains(j)))
                         });
-                        prop_assert!(written);
+                        prop_assert!(listed);
                     }
                     prop_assert_eq!(before.permits(data, name), before.check(data, name).is_ok());
                 }

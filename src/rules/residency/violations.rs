@@ -5,7 +5,7 @@
 //! several is [`Compliance::Unknown`]. So is a volume that no node can reach or whose affinity is
 //! unsupported. Nothing is stopped for an unknown location.
 
-use super::{NodeFacts, Permissions, Whereabouts, locate};
+use super::{NodeFacts, ResidencyPermissions, RegionMatch, locate_node};
 use domicile_api::residency_policy::Data;
 use domicile_api::{Region, labels};
 
@@ -23,12 +23,12 @@ pub struct Requirement {
 }
 
 /// Node selector terms. A node matches if it meets all requirements of any one term.
-pub type Affinity = Vec<Vec<Requirement>>;
+pub type NodeAffinityTerms = Vec<Vec<Requirement>>;
 
 impl Requirement {
     /// Returns whether `node` meets the requirement, or `None` if the operator is unsupported.
     #[must_use]
-    pub fn met(&self, node: &NodeFacts) -> Option<bool> {
+    pub fn matches_node(&self, node: &NodeFacts) -> Option<bool> {
         let value = if self.key.is_empty() {
             Some(&node.name)
         } else {
@@ -46,7 +46,7 @@ impl Requirement {
 
     /// Formats the requirement as key, operator and values.
     #[must_use]
-    pub fn words(&self) -> String {
+    pub fn describe(&self) -> String {
         let key = if self.key.is_empty() {
             "metadata.name"
         } else {
@@ -62,21 +62,21 @@ impl Requirement {
 
 /// Returns the nodes that match `affinity`, or `None` if it uses an unsupported operator.
 #[must_use]
-pub fn reaching<'a>(affinity: &Affinity, nodes: &'a [NodeFacts]) -> Option<Vec<&'a NodeFacts>> {
-    let mut all = Vec::new();
+pub fn matching_nodes<'a>(affinity: &NodeAffinityTerms, nodes: &'a [NodeFacts]) -> Option<Vec<&'a NodeFacts>> {
+    let mut matching = Vec::new();
     for node in nodes {
-        let mut meets = false;
+        let mut is_match = false;
         for term in affinity {
-            let met = term.iter().map(|r| r.met(node));
-            let met = met.collect::<Option<Vec<bool>>>()?;
+            let results = term.iter().map(|r| r.matches_node(node));
+            let results = results.collect::<Option<Vec<bool>>>()?;
             // As in the scheduler, an empty term matches no node.
-            meets |= !met.is_empty() && met.iter().all(|m| *m);
+            is_match |= !results.is_empty() && results.iter().all(|m| *m);
         }
-        if meets {
-            all.push(node);
+        if is_match {
+            matching.push(node);
         }
     }
-    Some(all)
+    Some(matching)
 }
 
 /// Returns whether a node still matches the affinity with which a pod was scheduled onto it. If it
@@ -85,16 +85,16 @@ pub fn reaching<'a>(affinity: &Affinity, nodes: &'a [NodeFacts]) -> Option<Vec<&
 /// The verified region label is ignored, because the operator derives it from the rules. If the
 /// affinity requires only that label, the Region is defined by provider ID, which never changes.
 #[must_use]
-pub fn unchanged(node: &NodeFacts, placed_by: &Affinity) -> bool {
-    placed_by.iter().any(|term| {
-        let mut shown = term.iter().filter(|r| r.key != labels::NODE_REGION);
-        shown.all(|r| r.met(node) == Some(true))
+pub fn still_matches_affinity(node: &NodeFacts, pod_affinity: &NodeAffinityTerms) -> bool {
+    pod_affinity.iter().any(|term| {
+        let mut requirements = term.iter().filter(|r| r.key != labels::NODE_REGION);
+        requirements.all(|r| r.matches_node(node) == Some(true))
     })
 }
 
 /// Whether a pod or volume is in a permitted location.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum Compliance {
     Within,
     /// A violation. The message names the location and the denying policy.
     Outside(String),
@@ -102,12 +102,12 @@ pub enum Standing {
     Unknown(String),
 }
 
-impl Standing {
+impl Compliance {
     /// Returns the message of a confirmed violation.
     #[must_use]
-    pub fn outside(self) -> Option<String> {
+    pub fn into_violation(self) -> Option<String> {
         match self {
-            Self::Outside(words) => Some(words),
+            Self::Outside(message) => Some(message),
             Self::Within | Self::Unknown(_) => None,
         }
     }
@@ -115,61 +115,61 @@ impl Standing {
 
 /// Checks pods and volumes against a policy, given all Regions and nodes of the cluster.
 #[derive(Clone, Debug)]
-pub struct Finder<'a> {
-    pub permissions: &'a Permissions,
+pub struct ViolationFinder<'a> {
+    pub permissions: &'a ResidencyPermissions,
     pub regions: Vec<&'a Region>,
     pub nodes: &'a [NodeFacts],
 }
 
-impl Finder<'_> {
+impl ViolationFinder<'_> {
     /// Checks whether `data` is permitted on the named node.
     #[must_use]
-    pub fn on(&self, node: &str, data: Data) -> Standing {
+    pub fn check_node(&self, node: &str, data: Data) -> Compliance {
         match self.nodes.iter().find(|n| n.name == node) {
-            Some(node) => self.judge(node, data),
-            None => Standing::Unknown(format!("node {node}, which was not found")),
+            Some(node) => self.evaluate_node(node, data),
+            None => Compliance::Unknown(format!("node {node}, which was not found")),
         }
     }
 
     /// Applies [`still_matches_affinity`] to the named node. Returns `false` if the node is
     /// missing.
     #[must_use]
-    pub fn has_stayed(&self, node: &str, placed_by: &Affinity) -> bool {
+    pub fn is_node_unchanged(&self, node: &str, pod_affinity: &NodeAffinityTerms) -> bool {
         let node = self.nodes.iter().find(|n| n.name == node);
-        node.is_some_and(|n| unchanged(n, placed_by))
+        node.is_some_and(|n| still_matches_affinity(n, pod_affinity))
     }
 
     /// Checks a volume by its node affinity. It is a violation only if all matching nodes are,
     /// because a volume that is reachable from a permitted node can be used there.
     #[must_use]
-    pub fn reached_by(&self, affinity: &Affinity, data: Data) -> Standing {
-        let Some(reaching) = reaching(affinity, self.nodes) else {
-            let words = "the volume's node affinity uses an unsupported operator";
-            return Standing::Unknown(words.to_owned());
+    pub fn check_volume(&self, affinity: &NodeAffinityTerms, data: Data) -> Compliance {
+        let Some(nodes) = matching_nodes(affinity, self.nodes) else {
+            let message = "the volume's node affinity uses an unsupported operator";
+            return Compliance::Unknown(message.to_owned());
         };
-        let mut verdicts: Vec<Standing> = reaching.iter().map(|n| self.judge(n, data)).collect();
+        let mut verdicts: Vec<Compliance> = nodes.iter().map(|n| self.evaluate_node(n, data)).collect();
         // The most lenient verdict applies.
         verdicts.sort_by_key(|v| match v {
-            Standing::Within => 0,
-            Standing::Unknown(_) => 1,
-            Standing::Outside(_) => 2,
+            Compliance::Within => 0,
+            Compliance::Unknown(_) => 1,
+            Compliance::Outside(_) => 2,
         });
-        let nobody =
-            Standing::Unknown("no node currently matches the volume's node affinity".to_owned());
-        verdicts.into_iter().next().unwrap_or(nobody)
+        let no_nodes =
+            Compliance::Unknown("no node currently matches the volume's node affinity".to_owned());
+        verdicts.into_iter().next().unwrap_or(no_nodes)
     }
 
-    fn judge(&self, node: &NodeFacts, data: Data) -> Standing {
+    fn evaluate_node(&self, node: &NodeFacts, data: Data) -> Compliance {
         let name = &node.name;
-        match locate(node, self.regions.iter().copied()) {
-            Whereabouts::In(region) => match self.permissions.check(data, &region) {
-                Ok(()) => Standing::Within,
-                Err(refusal) => Standing::Outside(format!("node {name}: {refusal}")),
+        match locate_node(node, self.regions.iter().copied()) {
+            RegionMatch::Unique(region) => match self.permissions.check(data, &region) {
+                Ok(()) => Compliance::Within,
+                Err(error) => Compliance::Outside(format!("node {name}: {error}")),
             },
-            Whereabouts::Unclaimed => {
-                Standing::Unknown(format!("node {name}, which matches no Region"))
+            RegionMatch::Unmatched => {
+                Compliance::Unknown(format!("node {name}, which matches no Region"))
             }
-            Whereabouts::Disputed(regions) => Standing::Unknown(format!(
+            RegionMatch::Ambiguous(regions) => Compliance::Unknown(format!(
                 "node {name}, which matches more than one Region ({})",
                 regions.join(", ")
             )),
@@ -205,7 +205,7 @@ mod tests {
         }
     }
 
-    fn on(key: &str, values: &[&str]) -> Affinity {
+    fn affinity_in(key: &str, values: &[&str]) -> NodeAffinityTerms {
         vec![vec![Requirement {
             key: key.into(),
             operator: "In".into(),
@@ -213,80 +213,80 @@ mod tests {
         }]]
     }
 
-    fn with<T>(
+    fn with_finder<T>(
         permitted: &[&str],
         regions: &[Region],
         nodes: &[NodeFacts],
-        find: impl FnOnce(Finder<'_>) -> T,
+        find: impl FnOnce(ViolationFinder<'_>) -> T,
     ) -> T {
-        find(Finder {
-            permissions: &Permissions::resolve(&policy(permitted), regions),
+        find(ViolationFinder {
+            permissions: &ResidencyPermissions::resolve(&policy(permitted), regions),
             regions: regions.iter().collect(),
             nodes,
         })
     }
 
     #[test]
-    fn it_says_where_and_who_refuses_it_and_stays_out_of_what_it_cannot_know() {
+    fn reports_violations_and_treats_uncertainty_as_unknown() {
         let regions = REGIONS.map(region);
         let nodes = [node("w", "west"), node("c", "eu"), node("x", "?")];
-        with(&["west"], &regions, &nodes, |finder| {
-            let on_node = |name| finder.on(name, Data::Standby);
-            assert_eq!(on_node("w"), Standing::Within);
+        with_finder(&["west"], &regions, &nodes, |finder| {
+            let on_node = |name| finder.check_node(name, Data::Standby);
+            assert_eq!(on_node("w"), Compliance::Within);
             assert_eq!(
-                on_node("c").outside().unwrap(),
+                on_node("c").into_violation().unwrap(),
                 "node c: region eu is not permitted for Standby by ResidencyPolicy records (basis Policy); permitted for Standby: west"
             );
-            let unknown = |words: &str| Standing::Unknown(words.to_owned());
+            let unknown = |message: &str| Compliance::Unknown(message.to_owned());
             assert_eq!(on_node("x"), unknown("node x, which matches no Region"));
-            assert!(matches!(on_node("gone"), Standing::Unknown(_)));
+            assert!(matches!(on_node("gone"), Compliance::Unknown(_)));
 
-            let volume = |affinity: &Affinity| finder.reached_by(affinity, Data::Standby);
-            assert_eq!(volume(&on("host", &["w"])), Standing::Within);
-            assert!(volume(&on("host", &["c"])).outside().is_some());
+            let volume = |affinity: &NodeAffinityTerms| finder.check_volume(affinity, Data::Standby);
+            assert_eq!(volume(&affinity_in("host", &["w"])), Compliance::Within);
+            assert!(volume(&affinity_in("host", &["c"])).into_violation().is_some());
             assert_eq!(
-                volume(&on("host", &["c", "x"])),
+                volume(&affinity_in("host", &["c", "x"])),
                 unknown("node x, which matches no Region"),
                 "node x may be in a permitted region"
             );
-            assert_eq!(volume(&on("zone", &["a"])), Standing::Within);
+            assert_eq!(volume(&affinity_in("zone", &["a"])), Compliance::Within);
             assert!(matches!(
-                volume(&on("host", &["gone"])),
-                Standing::Unknown(_)
+                volume(&affinity_in("host", &["gone"])),
+                Compliance::Unknown(_)
             ));
-            assert!(matches!(volume(&vec![vec![]]), Standing::Unknown(_)));
-            let mut odd = on("host", &["c"]);
-            odd[0][0].operator = "Gt".into();
-            assert!(matches!(volume(&odd), Standing::Unknown(_)));
+            assert!(matches!(volume(&vec![vec![]]), Compliance::Unknown(_)));
+            let mut unsupported = affinity_in("host", &["c"]);
+            unsupported[0][0].operator = "Gt".into();
+            assert!(matches!(volume(&unsupported), Compliance::Unknown(_)));
         });
         let both = [region("west"), {
             let mut other = region("west");
             other.metadata.name = Some("twin".into());
             other
         }];
-        with(&["west"], &both, &nodes, |finder| {
-            let words = "node w, which matches more than one Region (twin, west)";
+        with_finder(&["west"], &both, &nodes, |finder| {
+            let message = "node w, which matches more than one Region (twin, west)";
             assert_eq!(
-                finder.on("w", Data::Standby),
-                Standing::Unknown(words.to_owned())
+                finder.check_node("w", Data::Standby),
+                Compliance::Unknown(message.to_owned())
             );
         });
     }
 
     #[test]
-    fn a_node_that_shows_what_it_showed_has_not_moved() {
+    fn node_is_unchanged_while_it_matches_pod_affinity() {
         let requirement = |key: &str, value: &str| Requirement {
             key: key.into(),
             operator: "In".into(),
             values: vec![value.into()],
         };
-        let stamp = requirement(labels::NODE_REGION, "west");
-        let placed_by = |region: &str| vec![vec![stamp.clone(), requirement("region", region)]];
+        let verified_label = requirement(labels::NODE_REGION, "west");
+        let pod_affinity = |region: &str| vec![vec![verified_label.clone(), requirement("region", region)]];
         let w = node("w", "west");
-        assert!(unchanged(&w, &placed_by("west")));
-        assert!(!unchanged(&w, &placed_by("east")));
-        assert!(unchanged(&w, &vec![vec![stamp]]), "by its providerID");
-        assert!(!unchanged(&w, &Vec::new()), "placed by hand");
+        assert!(still_matches_affinity(&w, &pod_affinity("west")));
+        assert!(!still_matches_affinity(&w, &pod_affinity("east")));
+        assert!(still_matches_affinity(&w, &vec![vec![verified_label]]), "by its providerID");
+        assert!(!still_matches_affinity(&w, &Vec::new()), "placed by hand");
     }
 
     proptest! {
@@ -296,40 +296,40 @@ mod tests {
         /// if it is in one forbidden Region. A volume is `Outside` only if all nodes that reach it
         /// are. Adding a permit never creates a violation.
         #[test]
-        fn outside_is_where_another_region_is_certain(
+        fn violation_requires_certain_forbidden_region(
             permitted in proptest::sample::subsequence(&REGIONS[..], 0..=3),
             more in proptest::sample::subsequence(&REGIONS[..], 0..=3),
-            claimed in proptest::collection::vec(prop_oneof![Just("west"), Just("east"), Just("eu"), Just("mars")], 1..5),
+            node_regions in proptest::collection::vec(prop_oneof![Just("west"), Just("east"), Just("eu"), Just("mars")], 1..5),
             hosts in proptest::collection::vec(0..6usize, 0..4),
         ) {
             let regions = REGIONS.map(region);
-            let nodes: Vec<NodeFacts> = claimed.iter().enumerate().map(|(i, r)| node(&format!("n{i}"), r)).collect();
+            let nodes: Vec<NodeFacts> = node_regions.iter().enumerate().map(|(i, r)| node(&format!("n{i}"), r)).collect();
             let names: Vec<String> = hosts.iter().map(|h| format!("n{h}")).collect();
-            let affinity = on("host", &names.iter().map(String::as_str).collect::<Vec<_>>());
-            let (running, lying) = with(&permitted, &regions, &nodes, |f| {
-                let running: Vec<Standing> = nodes.iter().map(|n| f.on(&n.name, Data::Standby)).collect();
-                (running, f.reached_by(&affinity, Data::Standby))
+            let affinity = affinity_in("host", &names.iter().map(String::as_str).collect::<Vec<_>>());
+            let (running, volume_verdict) = with_finder(&permitted, &regions, &nodes, |f| {
+                let running: Vec<Compliance> = nodes.iter().map(|n| f.check_node(&n.name, Data::Standby)).collect();
+                (running, f.check_volume(&affinity, Data::Standby))
             });
-            for (verdict, region) in running.iter().zip(&claimed) {
-                prop_assert_eq!(*verdict == Standing::Within, permitted.contains(region));
-                prop_assert_eq!(matches!(verdict, Standing::Unknown(_)), *region == "mars");
+            for (verdict, region) in running.iter().zip(&node_regions) {
+                prop_assert_eq!(*verdict == Compliance::Within, permitted.contains(region));
+                prop_assert_eq!(matches!(verdict, Compliance::Unknown(_)), *region == "mars");
             }
-            let reached: Vec<&&str> = hosts.iter().filter_map(|h| claimed.get(*h)).collect();
+            let reached: Vec<&&str> = hosts.iter().filter_map(|h| node_regions.get(*h)).collect();
             let inside = reached.iter().any(|r| permitted.contains(*r));
-            let doubtful = reached.is_empty() || reached.iter().any(|r| **r == "mars");
-            match &lying {
-                Standing::Within => prop_assert!(inside),
-                Standing::Outside(_) => prop_assert!(!inside && !doubtful),
-                Standing::Unknown(_) => prop_assert!(!inside && doubtful),
+            let uncertain = reached.is_empty() || reached.iter().any(|r| **r == "mars");
+            match &volume_verdict {
+                Compliance::Within => prop_assert!(inside),
+                Compliance::Outside(_) => prop_assert!(!inside && !uncertain),
+                Compliance::Unknown(_) => prop_assert!(!inside && uncertain),
             }
             let wider: Vec<&str> = REGIONS.into_iter().filter(|r| permitted.contains(r) || more.contains(r)).collect();
-            with(&wider, &regions, &nodes, |f| {
+            with_finder(&wider, &regions, &nodes, |f| {
                 for (before, n) in running.iter().zip(&nodes) {
-                    let now = f.on(&n.name, Data::Standby);
-                    prop_assert!(now == Standing::Within || *before != Standing::Within);
+                    let now = f.check_node(&n.name, Data::Standby);
+                    prop_assert!(now == Compliance::Within || *before != Compliance::Within);
                 }
-                let now = f.reached_by(&affinity, Data::Standby);
-                prop_assert!(now.outside().is_none() || lying.clone().outside().is_some());
+                let now = f.check_volume(&affinity, Data::Standby);
+                prop_assert!(now.into_violation().is_none() || volume_verdict.clone().into_violation().is_some());
                 Ok(())
             })?;
         }

@@ -6,19 +6,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{NodeFacts, locate};
+use super::{NodeFacts, locate_node};
 use domicile_api::Region;
 
 /// The properties of a StorageClass that affect residency.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Class {
+pub struct StorageClassFacts {
     pub name: String,
     /// Whether `volumeBindingMode` is `Immediate` (the Kubernetes default), which binds before the
     /// pod is scheduled.
     pub immediate: bool,
     /// Whether the class binds existing volumes (`kubernetes.io/no-provisioner`), regardless of its
     /// topologies.
-    pub found: bool,
+    pub statically_provisioned: bool,
     /// The `allowedTopologies`: alternative terms, each of which maps labels to their allowed
     /// values.
     pub topologies: Vec<BTreeMap<String, BTreeSet<String>>>,
@@ -28,8 +28,8 @@ const REMEDY: &str = "use a StorageClass with volumeBindingMode WaitForFirstCons
 
 /// Checks that `class` can provision volumes only in regions that `permitted` accepts. The error
 /// describes the problem and the remedy.
-pub fn check<'a>(
-    class: &Class,
+pub fn check_storage_class<'a>(
+    class: &StorageClassFacts,
     permitted: impl Fn(&str) -> bool,
     nodes: &[NodeFacts],
     regions: impl IntoIterator<Item = &'a Region>,
@@ -38,20 +38,20 @@ pub fn check<'a>(
         return Ok(());
     }
     let name = &class.name;
-    let at_once = format!("StorageClass {name} has volumeBindingMode Immediate");
-    if class.found {
+    let prefix = format!("StorageClass {name} has volumeBindingMode Immediate");
+    if class.statically_provisioned {
         return Err(format!(
-            "{at_once} and binds PVCs to existing volumes, which could be in any region: {REMEDY}"
+            "{prefix} and binds PVCs to existing volumes, which could be in any region: {REMEDY}"
         ));
     }
     if class.topologies.is_empty() {
         return Err(format!(
-            "{at_once} and no allowedTopologies, so a volume could be provisioned in any region: {REMEDY}"
+            "{prefix} and no allowedTopologies, so a volume could be provisioned in any region: {REMEDY}"
         ));
     }
     let regions: Vec<&Region> = regions.into_iter().collect();
     for term in &class.topologies {
-        let words = term
+        let topology = term
             .iter()
             .map(|(key, values)| {
                 let values: Vec<&str> = values.iter().map(String::as_str).collect();
@@ -59,7 +59,7 @@ pub fn check<'a>(
             })
             .collect::<Vec<_>>()
             .join(", ");
-        let reached: Vec<&NodeFacts> = nodes
+        let matching_nodes: Vec<&NodeFacts> = nodes
             .iter()
             .filter(|n| {
                 term.iter().all(|(key, values)| {
@@ -69,25 +69,25 @@ pub fn check<'a>(
                 })
             })
             .collect();
-        if reached.is_empty() {
+        if matching_nodes.is_empty() {
             return Err(format!(
-                "{at_once} and allows topology {words}, whose region is unknown because no node matches it: {REMEDY}"
+                "{prefix} and allows topology {topology}, whose region is unknown because no node matches it: {REMEDY}"
             ));
         }
-        for node in reached {
-            let found = locate(node, regions.iter().copied());
-            match found.region() {
+        for node in matching_nodes {
+            let location = locate_node(node, regions.iter().copied());
+            match location.region() {
                 Some(region) if permitted(region) => {}
                 Some(region) => {
                     return Err(format!(
-                        "{at_once} and allows topology {words}, which includes node {} in region {region}. The residency policy does not \
+                        "{prefix} and allows topology {topology}, which includes node {} in region {region}. The residency policy does not \
                          permit that region: {REMEDY}",
                         node.name
                     ));
                 }
                 None => {
                     return Err(format!(
-                        "{at_once} and allows topology {words}, which includes node {}, whose region is not verified: {REMEDY}",
+                        "{prefix} and allows topology {topology}, which includes node {}, whose region is not verified: {REMEDY}",
                         node.name
                     ));
                 }
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
     use domicile_api::region::{NodeCriteria, RegionSpec};
 
-    fn world() -> (Vec<NodeFacts>, Vec<Region>) {
+    fn nodes_and_regions() -> (Vec<NodeFacts>, Vec<Region>) {
         let node = |name: &str, region: &str, zone: &str| NodeFacts {
             name: name.into(),
             labels: [("region", region), ("zone", zone)]
@@ -135,11 +135,11 @@ mod tests {
         )
     }
 
-    fn class(immediate: bool, topologies: &[&[(&str, &[&str])]]) -> Class {
-        Class {
+    fn class(immediate: bool, topologies: &[&[(&str, &[&str])]]) -> StorageClassFacts {
+        StorageClassFacts {
             name: "fast".into(),
             immediate,
-            found: false,
+            statically_provisioned: false,
             topologies: topologies
                 .iter()
                 .map(|term| {
@@ -153,13 +153,13 @@ mod tests {
         }
     }
 
-    fn verdict(class: &Class) -> Result<(), String> {
-        let (nodes, regions) = world();
-        check(class, |r| r == "west", &nodes, &regions)
+    fn verdict(class: &StorageClassFacts) -> Result<(), String> {
+        let (nodes, regions) = nodes_and_regions();
+        check_storage_class(class, |r| r == "west", &nodes, &regions)
     }
 
     #[test]
-    fn who_waits_is_lawful_and_who_does_not_must_be_tied_to_lawful_nodes() {
+    fn immediate_binding_requires_permitted_topologies() {
         assert_eq!(verdict(&class(false, &[])), Ok(()));
         assert_eq!(verdict(&class(true, &[&[("zone", &["a", "b"])]])), Ok(()));
         assert_eq!(
@@ -171,15 +171,15 @@ mod tests {
             "StorageClass fast has volumeBindingMode Immediate and no allowedTopologies, so a volume could be provisioned in any \
              region: use a StorageClass with volumeBindingMode WaitForFirstConsumer"
         );
-        let abroad = verdict(&class(true, &[&[("zone", &["a"])], &[("zone", &["c"])]]));
+        let out_of_policy = verdict(&class(true, &[&[("zone", &["a"])], &[("zone", &["c"])]]));
         assert!(
-            abroad
+            out_of_policy
                 .unwrap_err()
                 .contains("includes node c1 in region eu")
         );
-        let nowhere = verdict(&class(true, &[&[("zone", &["d"])]]));
+        let unverified = verdict(&class(true, &[&[("zone", &["d"])]]));
         assert!(
-            nowhere
+            unverified
                 .unwrap_err()
                 .contains("node x, whose region is not verified")
         );
@@ -189,10 +189,10 @@ mod tests {
                 .unwrap_err()
                 .contains("unknown because no node matches it")
         );
-        let found = Class {
-            found: true,
+        let static_class = StorageClassFacts {
+            statically_provisioned: true,
             ..class(true, &[&[("zone", &["a"])]])
         };
-        assert!(verdict(&found).is_err());
+        assert!(verdict(&static_class).is_err());
     }
 }

@@ -22,22 +22,22 @@ pub struct NodeFacts {
 
 /// The result of matching a node against all Regions.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Whereabouts {
+pub enum RegionMatch {
     /// Exactly one Region matches.
-    In(String),
+    Unique(String),
     /// No Region matches.
-    Unclaimed,
+    Unmatched,
     /// Several Regions match, so none can be trusted. The names are sorted.
-    Disputed(Vec<String>),
+    Ambiguous(Vec<String>),
 }
 
-impl Whereabouts {
+impl RegionMatch {
     /// Returns the Region's name if exactly one matches.
     #[must_use]
     pub fn region(&self) -> Option<&str> {
         match self {
-            Self::In(region) => Some(region),
-            Self::Unclaimed | Self::Disputed(_) => None,
+            Self::Unique(region) => Some(region),
+            Self::Unmatched | Self::Ambiguous(_) => None,
         }
     }
 }
@@ -45,45 +45,45 @@ impl Whereabouts {
 /// Matches `node` against all Regions. A Region that is being deleted still counts and can make the
 /// result ambiguous. The caller decides whether to place new data there.
 #[must_use]
-pub fn locate<'a>(node: &NodeFacts, regions: impl IntoIterator<Item = &'a Region>) -> Whereabouts {
-    let mut claims: Vec<String> = regions
+pub fn locate_node<'a>(node: &NodeFacts, regions: impl IntoIterator<Item = &'a Region>) -> RegionMatch {
+    let mut matching: Vec<String> = regions
         .into_iter()
-        .filter(|region| claims_node(&region.spec, node))
+        .filter(|region| matches_region(&region.spec, node))
         .filter_map(|region| region.metadata.name.clone())
         .collect();
-    claims.sort();
-    claims.dedup();
-    match claims.len() {
-        0 => Whereabouts::Unclaimed,
-        1 => Whereabouts::In(claims.remove(0)),
-        _ => Whereabouts::Disputed(claims),
+    matching.sort();
+    matching.dedup();
+    match matching.len() {
+        0 => RegionMatch::Unmatched,
+        1 => RegionMatch::Unique(matching.remove(0)),
+        _ => RegionMatch::Ambiguous(matching),
     }
 }
 
 /// The result of checking one of a Region's location signals against a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Account {
+pub struct SignalCheck {
     /// A label key, or `providerID`.
-    pub witness: String,
+    pub signal: String,
     /// The value that the Region requires.
-    pub wanted: String,
+    pub expected: String,
     /// The node's value, if it has one.
-    pub found: Option<String>,
-    pub agrees: bool,
+    pub actual: Option<String>,
+    pub matches: bool,
 }
 
-impl std::fmt::Display for Account {
+impl std::fmt::Display for SignalCheck {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self {
-            witness,
-            wanted,
-            found,
-            agrees,
+            signal,
+            expected,
+            actual,
+            matches,
         } = self;
-        match (found, agrees) {
-            (_, true) => write!(f, "{witness} matches"),
-            (None, _) => write!(f, "{witness} is not set (expected: {wanted})"),
-            (Some(found), _) => write!(f, "{witness} is {found} (expected: {wanted})"),
+        match (actual, matches) {
+            (_, true) => write!(f, "{signal} matches"),
+            (None, _) => write!(f, "{signal} is not set (expected: {expected})"),
+            (Some(actual), _) => write!(f, "{signal} is {actual} (expected: {expected})"),
         }
     }
 }
@@ -91,37 +91,37 @@ impl std::fmt::Display for Account {
 /// Checks each location signal of `region` against `node`, and adds a failed check for each
 /// matching `exceptLabels` entry.
 #[must_use]
-pub fn accounts(region: &RegionSpec, node: &NodeFacts) -> Vec<Account> {
+pub fn check_signals(region: &RegionSpec, node: &NodeFacts) -> Vec<SignalCheck> {
     let labels = region.nodes.labels.iter().map(|(key, value)| {
-        let found = node.labels.get(key).cloned();
-        Account {
-            witness: key.clone(),
-            wanted: value.clone(),
-            agrees: found.as_ref() == Some(value),
-            found,
+        let actual = node.labels.get(key).cloned();
+        SignalCheck {
+            signal: key.clone(),
+            expected: value.clone(),
+            matches: actual.as_ref() == Some(value),
+            actual,
         }
     });
     let provider = region
         .nodes
         .provider_id_prefix
         .iter()
-        .map(|prefix| Account {
-            witness: "providerID".to_owned(),
-            wanted: format!("{prefix}…"),
-            agrees: node
+        .map(|prefix| SignalCheck {
+            signal: "providerID".to_owned(),
+            expected: format!("{prefix}…"),
+            matches: node
                 .provider_id
                 .as_deref()
-                .is_some_and(|id| has_prefix(id, prefix)),
-            found: node.provider_id.clone(),
+                .is_some_and(|id| has_provider_id_prefix(id, prefix)),
+            actual: node.provider_id.clone(),
         });
     let excepted = region.nodes.except_labels.iter();
     let excepted = excepted.filter_map(|(key, values)| {
-        let found = node.labels.get(key).filter(|v| values.contains(v))?;
-        Some(Account {
-            witness: key.clone(),
-            wanted: "a value not listed in exceptLabels".to_owned(),
-            agrees: false,
-            found: Some(found.clone()),
+        let actual = node.labels.get(key).filter(|v| values.contains(v))?;
+        Some(SignalCheck {
+            signal: key.clone(),
+            expected: "a value not listed in exceptLabels".to_owned(),
+            matches: false,
+            actual: Some(actual.clone()),
         })
     });
     labels.chain(provider).chain(excepted).collect()
@@ -129,25 +129,25 @@ pub fn accounts(region: &RegionSpec, node: &NodeFacts) -> Vec<Account> {
 
 /// Returns whether all location signals of `region` match `node`. A Region without signals matches
 /// no node.
-fn claims_node(region: &RegionSpec, node: &NodeFacts) -> bool {
-    let accounts = accounts(region, node);
-    !accounts.is_empty() && accounts.iter().all(|a| a.agrees)
+fn matches_region(region: &RegionSpec, node: &NodeFacts) -> bool {
+    let checks = check_signals(region, node);
+    !checks.is_empty() && checks.iter().all(|a| a.matches)
 }
 
 /// Returns whether labels alone identify the nodes of `region`: it has no other signals, and no
 /// other Region can match a node with these labels. A Region defined only by provider ID could
 /// match any node.
 #[must_use]
-pub fn told_by_labels<'a>(region: &Region, all: impl IntoIterator<Item = &'a Region>) -> bool {
-    let mine = &region.spec.nodes;
+pub fn is_identified_by_labels<'a>(region: &Region, regions: impl IntoIterator<Item = &'a Region>) -> bool {
+    let signals = &region.spec.nodes;
     let excludes = |other: &Region| {
-        let mut theirs = other.spec.nodes.labels.iter();
-        theirs.any(|(key, value)| mine.labels.get(key).is_some_and(|m| m != value))
+        let mut other_labels = other.spec.nodes.labels.iter();
+        other_labels.any(|(key, value)| signals.labels.get(key).is_some_and(|m| m != value))
     };
-    mine.provider_id_prefix.is_none()
-        && mine.except_labels.is_empty()
-        && !mine.labels.is_empty()
-        && all
+    signals.provider_id_prefix.is_none()
+        && signals.except_labels.is_empty()
+        && !signals.labels.is_empty()
+        && regions
             .into_iter()
             .all(|other| other.metadata.name == region.metadata.name || excludes(other))
 }
@@ -155,7 +155,7 @@ pub fn told_by_labels<'a>(region: &Region, all: impl IntoIterator<Item = &'a Reg
 /// Returns whether `id` starts with `prefix`, without splitting a number. "aws:///us-west-2"
 /// matches "aws:///us-west-2a/i-1", but not "aws:///us-west-20/i-1", which is another region.
 #[must_use]
-pub fn has_prefix(id: &str, prefix: &str) -> bool {
+pub fn has_provider_id_prefix(id: &str, prefix: &str) -> bool {
     let ends_in_digit = prefix.ends_with(|c: char| c.is_ascii_digit());
     !prefix.is_empty()
         && id
@@ -202,41 +202,41 @@ mod tests {
     }
 
     #[test]
-    fn every_witness_must_agree() {
+    fn all_location_signals_must_match() {
         let regions = [region("west", Some("w"), Some("aws:///us-west-2"))];
-        let at = |label, id| locate(&node(label, id), &regions);
+        let at = |label, id| locate_node(&node(label, id), &regions);
         assert_eq!(
             at(Some("w"), Some("aws:///us-west-2a/i-1")),
-            Whereabouts::In("west".into())
+            RegionMatch::Unique("west".into())
         );
         assert_eq!(
             at(Some("w"), Some("aws:///us-west-20/i-1")),
-            Whereabouts::Unclaimed
+            RegionMatch::Unmatched
         );
-        assert_eq!(at(Some("w"), None), Whereabouts::Unclaimed);
+        assert_eq!(at(Some("w"), None), RegionMatch::Unmatched);
         assert_eq!(
             at(None, Some("aws:///us-west-2a/i-1")),
-            Whereabouts::Unclaimed
+            RegionMatch::Unmatched
         );
         assert_eq!(
             at(Some("e"), Some("aws:///us-west-2a/i-1")),
-            Whereabouts::Unclaimed
+            RegionMatch::Unmatched
         );
     }
 
     #[test]
-    fn a_disputed_node_is_nowhere() {
+    fn node_matching_two_regions_has_no_region() {
         let regions = [
             region("b", Some("w"), None),
             region("a", None, Some("aws:///")),
         ];
-        let found = locate(&node(Some("w"), Some("aws:///x")), &regions);
-        assert_eq!(found, Whereabouts::Disputed(vec!["a".into(), "b".into()]));
-        assert_eq!(found.region(), None);
+        let location = locate_node(&node(Some("w"), Some("aws:///x")), &regions);
+        assert_eq!(location, RegionMatch::Ambiguous(vec!["a".into(), "b".into()]));
+        assert_eq!(location.region(), None);
     }
 
     #[test]
-    fn a_node_that_is_excepted_is_elsewhere_whatever_the_witnesses_say() {
+    fn except_labels_override_matching_signals() {
         let mut parent = region("us", Some("us-east-1"), Some("aws:///us-east-1"));
         let zones = vec!["us-east-1-qro-1a".to_owned()];
         parent.spec.nodes.except_labels = [("zone".to_owned(), zones)].into();
@@ -247,18 +247,18 @@ mod tests {
         };
         let regions = [parent];
         assert_eq!(
-            locate(&at("us-east-1a"), &regions),
-            Whereabouts::In("us".into())
+            locate_node(&at("us-east-1a"), &regions),
+            RegionMatch::Unique("us".into())
         );
-        let abroad = at("us-east-1-qro-1a");
-        assert_eq!(locate(&abroad, &regions), Whereabouts::Unclaimed);
-        let against: Vec<String> = accounts(&regions[0].spec, &abroad)
+        let local_zone_node = at("us-east-1-qro-1a");
+        assert_eq!(locate_node(&local_zone_node, &regions), RegionMatch::Unmatched);
+        let mismatches: Vec<String> = check_signals(&regions[0].spec, &local_zone_node)
             .iter()
-            .filter(|a| !a.agrees)
+            .filter(|a| !a.matches)
             .map(ToString::to_string)
             .collect();
         assert_eq!(
-            against,
+            mismatches,
             ["zone is us-east-1-qro-1a (expected: a value not listed in exceptLabels)"]
         );
         let mut mexico = region("mexico", Some("us-east-1"), None);
@@ -266,38 +266,38 @@ mod tests {
         mexico.spec.nodes.labels.insert("zone".into(), zone);
         let [parent] = regions;
         assert_eq!(
-            locate(&abroad, &[parent, mexico]),
-            Whereabouts::In("mexico".into())
+            locate_node(&local_zone_node, &[parent, mexico]),
+            RegionMatch::Unique("mexico".into())
         );
     }
 
     #[test]
-    fn a_region_without_witness_has_no_nodes() {
+    fn region_without_signals_matches_no_node() {
         assert_eq!(
-            locate(&node(Some("w"), Some("x")), &[region("a", None, None)]),
-            Whereabouts::Unclaimed
+            locate_node(&node(Some("w"), Some("x")), &[region("a", None, None)]),
+            RegionMatch::Unmatched
         );
     }
 
     #[test]
-    fn labels_say_it_all_where_no_other_region_can_have_the_same_node() {
+    fn labels_identify_region_only_without_overlap() {
         let (w, e) = (region("w", Some("w"), None), region("e", Some("e"), None));
-        let known = region("known", None, Some("aws:///"));
+        let by_provider = region("known", None, Some("aws:///"));
         let both = region("both", Some("w"), Some("aws:///"));
-        assert!(told_by_labels(&w, [&w, &e]));
-        assert!(!told_by_labels(&w, [&w, &known]), "the other Region may match the same node");
-        assert!(!told_by_labels(&both, [&both]));
+        assert!(is_identified_by_labels(&w, [&w, &e]));
+        assert!(!is_identified_by_labels(&w, [&w, &by_provider]), "the other Region may match the same node");
+        assert!(!is_identified_by_labels(&both, [&both]));
         let mut parent = w;
         parent.spec.nodes.except_labels = [("zone".to_owned(), vec!["abroad".to_owned()])].into();
-        assert!(!told_by_labels(&parent, [&parent]), "some labeled nodes are excluded");
-        assert!(!told_by_labels(&known, [&known]));
+        assert!(!is_identified_by_labels(&parent, [&parent]), "some labeled nodes are excluded");
+        assert!(!is_identified_by_labels(&by_provider, [&by_provider]));
     }
 
-    fn label() -> impl Strategy<Value = Option<String>> {
+    fn any_label() -> impl Strategy<Value = Option<String>> {
         proptest::option::of(prop_oneof![Just("w".to_owned()), Just("e".to_owned())])
     }
 
-    fn prefix() -> impl Strategy<Value = Option<String>> {
+    fn any_prefix() -> impl Strategy<Value = Option<String>> {
         proptest::option::of(prop_oneof![
             Just("p:1".to_owned()),
             Just("p:12".to_owned()),
@@ -309,15 +309,15 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(20_000))]
 
         #[test]
-        fn who_carries_such_labels_is_there(
-            specs in proptest::collection::vec((label(), prefix()), 1..5),
+        fn node_with_identifying_labels_is_in_region(
+            specs in proptest::collection::vec((any_label(), any_prefix()), 1..5),
             id in proptest::option::of("p:[0-9]{0,3}"),
         ) {
             let regions: Vec<Region> = specs.iter().enumerate()
                 .map(|(i, (l, p))| region(&format!("r{i}"), l.as_deref(), p.as_deref())).collect();
-            for region in regions.iter().filter(|r| told_by_labels(r, &regions)) {
+            for region in regions.iter().filter(|r| is_identified_by_labels(r, &regions)) {
                 let node = NodeFacts { labels: region.spec.nodes.labels.clone(), ..node(None, id.as_deref()) };
-                prop_assert_eq!(locate(&node, &regions), Whereabouts::In(region.metadata.name.clone().unwrap()));
+                prop_assert_eq!(locate_node(&node, &regions), RegionMatch::Unique(region.metadata.name.clone().unwrap()));
             }
         }
 
@@ -325,20 +325,20 @@ mod tests {
         /// make a node ambiguous, but never moves a node to another Region.
         #[test]
         fn order_and_additions_never_move_a_node(
-            specs in proptest::collection::vec((label(), prefix()), 0..5),
-            extra in (label(), prefix()),
-            node_label in label(),
+            specs in proptest::collection::vec((any_label(), any_prefix()), 0..5),
+            extra in (any_label(), any_prefix()),
+            node_label in any_label(),
             id in proptest::option::of("p:[0-9]{0,3}"),
         ) {
             let regions: Vec<Region> = specs.iter().enumerate()
                 .map(|(i, (l, p))| region(&format!("r{i}"), l.as_deref(), p.as_deref())).collect();
             let node = node(node_label.as_deref(), id.as_deref());
-            let before = locate(&node, &regions);
+            let before = locate_node(&node, &regions);
             let reversed: Vec<Region> = regions.iter().rev().cloned().collect();
-            prop_assert_eq!(&before, &locate(&node, &reversed));
+            prop_assert_eq!(&before, &locate_node(&node, &reversed));
             let mut more = regions;
             more.push(region("extra", extra.0.as_deref(), extra.1.as_deref()));
-            match (before.region(), locate(&node, &more).region()) {
+            match (before.region(), locate_node(&node, &more).region()) {
                 (Some(old), Some(new)) => prop_assert_eq!(old, new),
                 (None, Some(new)) => prop_assert_eq!(new, "extra"),
                 (_, None) => {}

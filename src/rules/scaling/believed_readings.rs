@@ -3,54 +3,54 @@
 //! If mutually consistent samples keep contradicting it for minutes, the ledger itself has changed,
 //! and they are accepted.
 
-use crate::scaling::reading::{Doubt, Reading};
+use crate::scaling::reading::{BacklogError, BacklogSample};
 
 /// How long conflicting samples must agree with each other before they are accepted. The database
 /// may have been recreated or restored, or its clock may have been set.
-const CONVINCED: f64 = 300.0;
+const ACCEPT_CONFLICT_AFTER_SECS: f64 = 300.0;
 
 /// A sample and the time of its receipt, by the operator's monotonic clock.
 #[derive(Clone, Debug)]
-struct Heard {
+struct ReceivedSample {
     at: f64,
-    reading: Reading,
+    sample: BacklogSample,
 }
 
 /// Tracks the last accepted sample and any run of conflicting samples.
 #[derive(Clone, Debug, Default)]
-pub struct BelievedReadings {
-    last: Option<Heard>,
+pub struct SampleFilter {
+    accepted: Option<ReceivedSample>,
     /// The start time and the latest sample of a run of conflicting samples that agree with each
     /// other.
-    other: Option<(f64, Heard)>,
+    conflicting: Option<(f64, ReceivedSample)>,
 }
 
-impl BelievedReadings {
+impl SampleFilter {
     /// Accepts a sample, or returns why it was rejected. `Ok(true)` means that the ledger failed
     /// over or was replaced since the last accepted sample.
-    pub fn hear(&mut self, now: f64, reading: &Reading) -> Result<bool, Doubt> {
-        reading.check()?;
-        let heard = Heard {
+    pub fn accept(&mut self, now: f64, sample: &BacklogSample) -> Result<bool, BacklogError> {
+        sample.validate()?;
+        let received = ReceivedSample {
             at: now,
-            reading: reading.clone(),
+            sample: sample.clone(),
         };
-        let follows = |before: &Heard| reading.follows(&before.reading, now - before.at);
-        let failed_over = match self.last.as_ref().map(|last| (last, follows(last))) {
+        let check_after = |previous: &ReceivedSample| sample.validate_after(&previous.sample, now - previous.at);
+        let failed_over = match self.accepted.as_ref().map(|last| (last, check_after(last))) {
             None => false,
-            Some((last, Ok(()))) => reading.timeline > last.reading.timeline,
-            Some((_, Err(doubt))) => {
-                let other = self.other.take();
-                let agrees = other.filter(|(_, other)| follows(other).is_ok());
-                let since = agrees.map_or(now, |(since, _)| since);
-                if now - since < CONVINCED {
-                    self.other = Some((since, heard));
-                    return Err(doubt);
+            Some((last, Ok(()))) => sample.timeline > last.sample.timeline,
+            Some((_, Err(error))) => {
+                let conflicting = self.conflicting.take();
+                let consistent = conflicting.filter(|(_, conflicting)| check_after(conflicting).is_ok());
+                let since = consistent.map_or(now, |(since, _)| since);
+                if now - since < ACCEPT_CONFLICT_AFTER_SECS {
+                    self.conflicting = Some((since, received));
+                    return Err(error);
                 }
                 true
             }
         };
-        self.other = None;
-        self.last = Some(heard);
+        self.conflicting = None;
+        self.accepted = Some(received);
         Ok(failed_over)
     }
 }

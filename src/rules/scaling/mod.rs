@@ -33,15 +33,15 @@ mod workers_by_region;
 mod workers_needed;
 
 pub use decide::{
-    Missed, Outlook, Pool, ScalingDecision, ScalingMemory, ScalingSettings, WantedWorkers,
+    MissedDeadline, DeadlineForecast, PoolState, ScalingDecision, Autoscaler, ScalingSettings, DesiredWorkers,
 };
-pub use reading::{Doubt, Due, Lane, Pace, Reading};
-pub use reason::{Binding, Reason};
-pub use start_lag::StartLag;
-pub use workers_needed::{Crew, Late, WorkersNeeded, late, workers_needed};
+pub use reading::{BacklogError, DueSteps, TargetQueue, StepDuration, BacklogSample};
+pub use reason::{ScalingDriver, ScalingReason};
+pub use start_lag::StartupTimeEstimator;
+pub use workers_needed::{WorkerCapacity, LateSteps, WorkersNeeded, late_steps, workers_needed};
 
 /// Seconds since the Unix epoch, by the ledger's clock.
-pub type Time = f64;
+pub type LedgerTime = f64;
 
 #[cfg(test)]
 mod tests;

@@ -1,29 +1,29 @@
 //! The reasons for a pool's size. The operator formats them as messages.
 
-use crate::scaling::Time;
-use crate::scaling::reading::Doubt;
+use crate::scaling::LedgerTime;
+use crate::scaling::reading::BacklogError;
 
 /// The factor that requires the most workers at a target.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub enum Binding {
+pub enum ScalingDriver {
     /// There is no work.
     #[default]
-    Nothing,
+    Idle,
     /// The backlog is unknown.
     Unknown,
     /// There is work, and one worker can finish it in time.
-    Some {
+    LightLoad {
         target: String,
     },
     /// The steps that are due by a deadline.
     Deadline {
         target: String,
-        by: Time,
+        deadline: LedgerTime,
         /// The number of steps due by the deadline.
         steps: u64,
     },
     /// Keeping up with new arrivals, so that new requests do not wait.
-    Fresh {
+    Arrivals {
         target: String,
         /// The number of steps submitted within the last minute.
         steps: u64,
@@ -32,23 +32,23 @@ pub enum Binding {
 
 /// The reason for a pool's desired size.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Reason {
+pub enum ScalingReason {
     /// The backlog requires this size.
-    Work(Binding),
+    Backlog(ScalingDriver),
     /// The pool's `min` or `max` determines the size.
-    Limits(Binding),
+    PoolLimit(ScalingDriver),
     /// More workers were needed within the stabilization window.
-    NeededLately,
+    Stabilizing,
     /// This many workers are busy, or will be for a while.
     Busy,
     /// No step is due, but requests are waiting for a change that only a worker can detect.
-    Watches,
+    WatchingBlockers,
     /// The ledger failed over recently, so the pool grows gradually.
-    AfterFailover(Binding),
+    AfterFailover(ScalingDriver),
     /// The ledger's server has no connections for more workers.
-    Connections(Binding),
+    ConnectionLimit(ScalingDriver),
     /// The backlog is unknown, so the size is unchanged.
-    Unknown(Doubt),
+    BacklogUnknown(BacklogError),
     /// The backlog has been unknown for a while and the pool is empty, so one worker is started.
-    InCase(Doubt),
+    FallbackWorker(BacklogError),
 }

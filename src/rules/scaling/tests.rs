@@ -11,43 +11,43 @@ use crate::scaling::*;
 const NOW: f64 = 1.8e9;
 const DAY: f64 = 86_400.0;
 const SETTINGS: ScalingSettings = ScalingSettings {
-    lag: 10.0,
+    startup_time: 10.0,
     promptness: 10.0,
-    connections: 10,
+    connections_per_worker: 10,
 };
 
 /// Returns a queue whose steps are all due `due_in` seconds after `NOW`.
-fn lane(steps: u64, due: f64, step: f64) -> Lane {
-    Lane {
+fn queue(steps: u64, due_in: f64, step_secs: f64) -> TargetQueue {
+    TargetQueue {
         target: "accounts".into(),
         regions: BTreeSet::from(["us".into()]),
-        due: vec![Due {
-            by: NOW + due,
+        due: vec![DueSteps {
+            deadline: NOW + due_in,
             steps,
         }],
-        pace: Some(Pace {
-            step,
-            longest: step,
+        step_duration: Some(StepDuration {
+            mean: step_secs,
+            longest: step_secs,
         }),
-        ..Lane::default()
+        ..TargetQueue::default()
     }
 }
 
 /// Returns a sample taken `elapsed` seconds after `NOW`.
-fn reading(after: f64, lanes: Vec<Lane>) -> Reading {
-    Reading {
-        at: NOW + after,
-        ledger: "one".into(),
+fn sample(elapsed: f64, queues: Vec<TargetQueue>) -> BacklogSample {
+    BacklogSample {
+        at: NOW + elapsed,
+        ledger_id: "one".into(),
         timeline: 5,
-        steps: lanes.iter().flat_map(|l| &l.due).map(|d| d.steps).sum(),
-        lanes,
-        ..Reading::default()
+        total_steps: queues.iter().flat_map(|q| &q.due).map(|d| d.steps).sum(),
+        queues,
+        ..BacklogSample::default()
     }
 }
 
 /// Returns a pool whose workers are all ready.
-fn pool(workers: u32) -> Pool {
-    Pool {
+fn pool(workers: u32) -> PoolState {
+    PoolState {
         region: "us".into(),
         min: 0,
         max: 100,

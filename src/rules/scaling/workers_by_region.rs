@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::scaling::decide::Pool;
+use crate::scaling::decide::PoolState;
 
 /// Returns the number of workers per region, given each target's permitted regions and need.
 ///
@@ -12,39 +12,39 @@ use crate::scaling::decide::Pool;
 #[must_use]
 pub fn workers_by_region(
     needs: &[(&BTreeSet<String>, u32)],
-    pools: &[Pool],
+    pools: &[PoolState],
 ) -> BTreeMap<String, u32> {
-    let mut all: BTreeMap<String, u32> = pools.iter().map(|p| (p.region.clone(), 0)).collect();
+    let mut assigned: BTreeMap<String, u32> = pools.iter().map(|p| (p.region.clone(), 0)).collect();
     // Handle the most constrained needs first, because their workers also serve the other targets.
     let mut needs = needs.to_vec();
     needs.sort_by_key(|(regions, _)| regions.len());
     for (regions, workers) in needs {
-        let here: Vec<&Pool> = pools
+        let eligible: Vec<&PoolState> = pools
             .iter()
             .filter(|p| regions.contains(&p.region))
             .collect();
-        let has =
-            |all: &BTreeMap<String, u32>, pool: &Pool| all.get(&pool.region).copied().unwrap_or(0);
-        let there: u32 = here.iter().map(|p| has(&all, p)).sum();
-        for missing in (1..=workers.saturating_sub(there)).rev() {
-            let smallest = |room: fn(&Pool) -> u32| {
-                let free = here.iter().filter(|p| has(&all, p) < room(p));
-                free.min_by_key(|p| has(&all, p)).copied()
+        let count =
+            |assigned: &BTreeMap<String, u32>, pool: &PoolState| assigned.get(&pool.region).copied().unwrap_or(0);
+        let current: u32 = eligible.iter().map(|p| count(&assigned, p)).sum();
+        for missing in (1..=workers.saturating_sub(current)).rev() {
+            let smallest = |limit: fn(&PoolState) -> u32| {
+                let free = eligible.iter().filter(|p| count(&assigned, p) < limit(p));
+                free.min_by_key(|p| count(&assigned, p)).copied()
             };
-            let found = smallest(|p| p.workers.min(p.max)).or_else(|| smallest(|p| p.max));
+            let candidate = smallest(|p| p.workers.min(p.max)).or_else(|| smallest(|p| p.max));
             // If all pools are full, attribute the whole shortfall to the first one.
-            let (pool, more) = match (found, here.first()) {
+            let (pool, more) = match (candidate, eligible.first()) {
                 (Some(pool), _) => (pool, 1),
                 (None, Some(first)) => (*first, missing),
                 (None, None) => break,
             };
-            if let Some(has) = all.get_mut(&pool.region) {
-                *has = has.saturating_add(more);
+            if let Some(count) = assigned.get_mut(&pool.region) {
+                *count = count.saturating_add(more);
             }
-            if found.is_none() {
+            if candidate.is_none() {
                 break;
             }
         }
     }
-    all
+    assigned
 }

@@ -6,7 +6,7 @@ mod trackers;
 
 use domicile_api::rights_targets::{IdentifierRequirements, System};
 use domicile_api::rights_workflow::Regime;
-use domicile_rules::deadlines::rules::Kind;
+use domicile_rules::deadlines::rules::PrivacyRequestKind;
 use jiff::civil::date;
 
 use crate::dates::Received;
@@ -209,7 +209,7 @@ fn a_person_settles_what_is_in_doubt() {
         columns: [("who", "customerId"), ("B", "received"), ("was", "kind")]
             .map(|(a, b)| (a.to_owned(), b.to_owned()))
             .to_vec(),
-        kinds: vec![("Weg damit".to_owned(), Kind::Deletion)],
+        kinds: vec![("Weg damit".to_owned(), PrivacyRequestKind::Deletion)],
         dates: Some(DateOrder::DayFirst),
         digits: vec![("customerId".to_owned(), Digits::Exactly(5))],
         ..Settings::default()
@@ -329,7 +329,7 @@ fn a_day_is_that_day_under_every_law() {
 fn results_are_the_table_with_three_columns_more() {
     let text = "Liste;;\n\ncustomerId;Notiz;Eingang\n4711;=1+1;03.12.2026\n4712;\"a;\"\"b\"\"\";04.12.2026\n";
     let settings = Settings {
-        kind: Some(Kind::Deletion),
+        kind: Some(PrivacyRequestKind::Deletion),
         ..Settings::default()
     };
     let understood = read_with(text, &settings);
@@ -360,7 +360,7 @@ fn hidden_rows_are_asked_about() {
         ..books::Sheet::default()
     });
     let mut settings = Settings {
-        kind: Some(Kind::Deletion),
+        kind: Some(PrivacyRequestKind::Deletion),
         received: Some(date(2026, 12, 1)),
         ..Settings::default()
     };

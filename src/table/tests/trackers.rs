@@ -1,7 +1,7 @@
 //! Tests imports from request trackers: statuses, headings, column suggestions, messages and
 //! samples.
 
-use domicile_rules::deadlines::rules::Kind;
+use domicile_rules::deadlines::rules::PrivacyRequestKind;
 
 use super::{doubts, facts};
 use crate::grid::ROWS_MAX;
@@ -321,8 +321,8 @@ fn a_row_with_two_request_types_is_two_requests() {
         reason: String::new(),
     };
     let sent = [
-        ((2, Kind::Deletion), filed("id-1")),
-        ((2, Kind::Access), filed("id-2")),
+        ((2, PrivacyRequestKind::Deletion), filed("id-1")),
+        ((2, PrivacyRequestKind::Access), filed("id-2")),
     ];
     let outcomes = of_all_rows(&table, &sent.into(), "");
     assert_eq!(outcomes[&2], filed("id-1; id-2"));

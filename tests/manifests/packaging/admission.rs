@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use domicile::api::residency_policy::{Basis, Data, Permit, ResidencyPolicyStatus};
 use domicile::api::{PrivacyDataStore, Region, ResidencyPolicy};
 use domicile::rules::residency::binding;
-use domicile::rules::residency::{NodeFacts, Permissions};
+use domicile::rules::residency::{NodeFacts, ResidencyPermissions};
 use kube_cel::KubeCelExt as _;
 use kube_cel::cel::{Context, ExecutionError, Program, Value as Cel};
 use proptest::prelude::*;
@@ -341,15 +341,15 @@ fn resolved(
     let spec = serde_json::from_value(spec.clone()).expect("a policy");
     let mut policy = ResidencyPolicy::new(name, spec);
     policy.metadata.generation = Some(3);
-    let permissions = Permissions::resolve(&policy, regions);
-    let published = binding::publish(&permissions, regions, nodes);
+    let permissions = ResidencyPermissions::resolve(&policy, regions);
+    let published = binding::admission_data(&permissions, regions, nodes);
     policy.status = Some(ResidencyPolicyStatus {
         observed_generation: Some(3),
         permits: published.permits,
         nodes: published.nodes,
         within: others
             .iter()
-            .filter(|other| permissions.lies_within(&Permissions::resolve(other, regions)))
+            .filter(|other| permissions.is_subset_of(&ResidencyPermissions::resolve(other, regions)))
             .filter_map(|other| other.metadata.name.clone())
             .collect(),
         ..Default::default()
@@ -437,7 +437,7 @@ proptest! {
     ) {
         let spec = json!({ "basis": Basis::Contract, "citation": citation, "permits": permits });
         let policy = resolved("records", &spec, &regions, &[], &[]);
-        let permissions = Permissions::resolve(&policy, &regions);
+        let permissions = ResidencyPermissions::resolve(&policy, &regions);
         let places: Vec<Value> = pools.iter().map(|r| json!({ "region": r, "max": 1 })).collect();
         let workflow = json!({ "metadata": { "name": "w" }, "spec": {
             "residencyPolicyRef": { "name": "records" }, "workers": { "pools": places },
@@ -513,7 +513,7 @@ proptest! {
             ("object", &object), ("request", &request), ("params", &value(&policy)),
             ("namespaceObject", &namespace("records", &BTreeMap::new())),
         ]);
-        let bound = binding::Bound { namespace: "records", node, region: region.filter(|_| labelled), kinds };
-        prop_assert_eq!(said, binding::check(&policy, &bound).err());
+        let bound = binding::PodBinding { namespace: "records", node, region: region.filter(|_| labelled), kinds };
+        prop_assert_eq!(said, binding::check_binding(&policy, &bound).err());
     }
 }

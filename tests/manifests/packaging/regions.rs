@@ -8,7 +8,7 @@ use std::sync::{Arc, LazyLock};
 
 use domicile::api::{PrivacyDataStore, Region, ResidencyPolicy};
 use domicile::operator::geography::plan::{ClusterSnapshot, TopologyWrite, plan};
-use domicile::rules::residency::{NodeFacts, locate};
+use domicile::rules::residency::{NodeFacts, locate_node};
 use jiff::Timestamp;
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -294,7 +294,7 @@ proptest! {
         let said = CHANGE.says(&[("object", &new), ("oldObject", &old)]);
         let is_in = |spec: &Value, node: &NodeFacts| {
             let region = typed::<Region>(&region(spec));
-            locate(node, [region.as_ref()]).region().is_some()
+            locate_node(node, [region.as_ref()]).region().is_some()
         };
         let lost = seen.nodes.iter().any(|n| is_in(&before, n) && !is_in(&after, n));
         // The CRD rejects a Region that has neither labels nor a provider ID prefix.

@@ -10,8 +10,8 @@ use domicile::api::{
 };
 use domicile::operator::store::observe::{ObservedState, ObservedStorageClass};
 use domicile::operator::store::validate;
-use domicile::rules::residency::binding::{self, Bound, POD_KINDS};
-use domicile::rules::residency::{NodeFacts, Permissions};
+use domicile::rules::residency::binding::{self, PodBinding, POD_KINDS};
+use domicile::rules::residency::{NodeFacts, ResidencyPermissions};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -174,8 +174,8 @@ fn pod_refusal(pod: &Value, policy: &ResidencyPolicy, regions: &[Region]) -> Opt
         ..NodeFacts::default()
     };
     let nodes = [node("c1", "eu-central-1"), node("w1", "us-west-2")];
-    let permissions = Permissions::resolve(policy, regions);
-    let published = binding::publish(&permissions, regions, &nodes);
+    let permissions = ResidencyPermissions::resolve(policy, regions);
+    let published = binding::admission_data(&permissions, regions, &nodes);
     let mut policy = policy.clone();
     policy.status = Some(ResidencyPolicyStatus {
         observed_generation: Some(0),
@@ -183,13 +183,13 @@ fn pod_refusal(pod: &Value, policy: &ResidencyPolicy, regions: &[Region]) -> Opt
         nodes: published.nodes,
         ..Default::default()
     });
-    let bound = Bound {
+    let bound = PodBinding {
         namespace: pod["metadata"]["namespace"].as_str().expect("a namespace"),
         node: pod["spec"]["nodeName"].as_str().expect("a node"),
         region: Some("eu-central-1"),
         kinds: &POD_KINDS,
     };
-    binding::check(&policy, &bound).err()
+    binding::check_binding(&policy, &bound).err()
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use domicile::api::rights_workflow::Regime;
 use domicile::ledger::RequestAction;
 use domicile::ledger::acts::{Refusal, RefusalReason};
-use domicile::ledger::model::{Submission, Kind, RequestState};
+use domicile::ledger::model::{Submission, PrivacyRequestKind, RequestState};
 use uuid::Uuid;
 
 use super::bed::{Bed, CANARY, auditor, visitor};
@@ -28,7 +28,7 @@ impl Past {
         &self.bed.ledger
     }
 
-    async fn file(&self, kind: Kind, regimes: &[Regime]) -> Uuid {
+    async fn file(&self, kind: PrivacyRequestKind, regimes: &[Regime]) -> Uuid {
         let filing = Submission {
             regimes: regimes.to_vec(),
             review_if_no_match: false,
@@ -40,14 +40,14 @@ impl Past {
     /// Submits a deletion and completes it in both targets. `found` is whether they had data of the
     /// subject.
     async fn deleted(&self, regimes: &[Regime], found: bool) -> Uuid {
-        let id = self.file(Kind::Deletion, regimes).await;
+        let id = self.file(PrivacyRequestKind::Deletion, regimes).await;
         for system in ["a", "b"] {
             self.ledger().finish(system, Some(found)).await;
         }
         id
     }
 
-    async fn acted(&self, kind: Kind, act: RequestAction) -> Uuid {
+    async fn acted(&self, kind: PrivacyRequestKind, act: RequestAction) -> Uuid {
         let id = self.file(kind, &[Regime::EuGdpr]).await;
         self.ledger().gateway.apply_action(id, "ben", &act).await.unwrap();
         id
@@ -95,20 +95,20 @@ async fn a_years_figures_are_right_also_when_its_records_are_deleted() {
         assert_eq!(past.ledger().state(nothing).await, RequestState::NobodyFound);
         past.was(nothing, "2020-06-01T10:00Z", "2020-06-02T09:00Z").await;
         let exempt = refuse(RefusalReason::Exempt, Some("Art. 17(3)(b)"));
-        let refused = past.acted(Kind::Deletion, exempt).await;
+        let refused = past.acted(PrivacyRequestKind::Deletion, exempt).await;
         past.was(refused, "2020-07-01T10:00Z", "2020-07-11T10:00Z").await;
         let unknown = refuse(RefusalReason::NotVerifiable, None);
-        let unknown = past.acted(Kind::Access, unknown).await;
+        let unknown = past.acted(PrivacyRequestKind::Access, unknown).await;
         past.was(unknown, "2020-07-01T10:00Z", "2020-07-04T10:00Z").await;
-        let withdrawn = past.acted(Kind::Deletion, RequestAction::Withdraw).await;
+        let withdrawn = past.acted(PrivacyRequestKind::Deletion, RequestAction::Withdraw).await;
         past.was(withdrawn, "2020-08-01T10:00Z", "2020-10-01T10:00Z").await;
         let done = RequestAction::Close { outcome: Some("done".to_owned()) };
-        let corrected = past.acted(Kind::Correction, done).await;
+        let corrected = past.acted(PrivacyRequestKind::Correction, done).await;
         past.was(corrected, "2020-09-01T10:00Z", "2020-09-01T11:00Z").await;
         // It is already 2021 in the European Union, but still 2020 in California.
         let edge = past.deleted(&both, true).await;
         past.was(edge, "2021-01-01T05:00Z", "2021-01-01T06:00Z").await;
-        let open = past.file(Kind::Deletion, &eu).await;
+        let open = past.file(PrivacyRequestKind::Deletion, &eu).await;
         past.run(&format!(
             "UPDATE ledger.request SET received_at = '2020-12-30', answer_by = '2021-01-30' WHERE id = '{open}'"
         ))
@@ -168,8 +168,8 @@ async fn the_register_has_each_request_and_nobody_who_asked() {
         let mut past = Past::new().await;
         let deleted = past.deleted(&[Regime::EuGdpr], true).await;
         let dash = refuse(RefusalReason::Exempt, Some("-2 Civ. Code"));
-        let refused = past.acted(Kind::Deletion, dash).await;
-        let open = past.file(Kind::Correction, &[Regime::EuGdpr]).await;
+        let refused = past.acted(PrivacyRequestKind::Deletion, dash).await;
+        let open = past.file(PrivacyRequestKind::Correction, &[Regime::EuGdpr]).await;
         let table = past.bed.get("/register.csv").await;
         assert_eq!(table.status, 200, "{table:?}");
         let rows: Vec<&str> = table.text.lines().collect();

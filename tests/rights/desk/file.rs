@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use domicile::api::rights_desk::RequestKind;
-use domicile::ledger::model::{Channel, Kind, RequestState};
+use domicile::ledger::model::{Channel, PrivacyRequestKind, RequestState};
 use jiff::{ToSpan as _, Zoned};
 
 use super::bed::{Bed, CANARY, Page, desk, lead, visitor, with_second_identifier};
@@ -40,7 +40,7 @@ async fn a_form_is_one_request_however_often_it_is_sent() {
         let view = bed.ledger.read(id.parse().unwrap()).await;
         assert_eq!(
             (view.kind, view.channel, view.state),
-            (Kind::Deletion, Channel::Operator, RequestState::Open)
+            (PrivacyRequestKind::Deletion, Channel::Operator, RequestState::Open)
         );
         let receipt = bed.get(&format!("/filed/{id}")).await;
         assert!(

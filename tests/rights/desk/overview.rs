@@ -2,7 +2,7 @@
 
 use domicile::ledger::RequestAction;
 use domicile::ledger::desk::Overview;
-use domicile::ledger::model::{Submission, Kind};
+use domicile::ledger::model::{Submission, PrivacyRequestKind};
 use jiff::SignedDuration;
 use uuid::Uuid;
 
@@ -12,7 +12,7 @@ use crate::bounded;
 use crate::ledger::bed::now;
 
 /// Submits a request that was received `days` ago and is due 30 days after that.
-async fn submit(bed: &Bed, kind: Kind, days: i64, needs_approval: bool) -> Uuid {
+async fn submit(bed: &Bed, kind: PrivacyRequestKind, days: i64, needs_approval: bool) -> Uuid {
     let filing = Submission {
         received_at: now() - SignedDuration::from_hours(24 * days),
         needs_approval,
@@ -34,10 +34,10 @@ async fn each_count_links_to_the_requests_that_it_counts() {
         let empty = bed.get("/overview").await.text;
         assert!(empty.contains("No open requests."), "{empty}");
         for (kind, days, needs_approval) in [
-            (Kind::Deletion, 35, false),
-            (Kind::Deletion, 28, false),
-            (Kind::Access, 26, true),
-            (Kind::Correction, 1, false),
+            (PrivacyRequestKind::Deletion, 35, false),
+            (PrivacyRequestKind::Deletion, 28, false),
+            (PrivacyRequestKind::Access, 26, true),
+            (PrivacyRequestKind::Correction, 1, false),
         ] {
             submit(&bed, kind, days, needs_approval).await;
         }
@@ -67,9 +67,9 @@ async fn the_trend_counts_by_week_of_receipt_and_stops_at_the_limit() {
     bounded(async {
         let bed = Bed::new().await;
         for days in [0, 14, 14, 70] {
-            submit(&bed, Kind::Deletion, days, false).await;
+            submit(&bed, PrivacyRequestKind::Deletion, days, false).await;
         }
-        let withdrawn = submit(&bed, Kind::Access, 14, false).await;
+        let withdrawn = submit(&bed, PrivacyRequestKind::Access, 14, false).await;
         let closed = bed.ledger.gateway.apply_action(withdrawn, "ben", &RequestAction::Withdraw);
         closed.await.unwrap();
 
@@ -82,7 +82,7 @@ async fn the_trend_counts_by_week_of_receipt_and_stops_at_the_limit() {
 
         let capped = query(&bed, 2).await;
         assert_eq!((capped.open, capped.truncated), (2, true));
-        assert_eq!(capped.open_by_kind[&Kind::Deletion], 2);
+        assert_eq!(capped.open_by_kind[&PrivacyRequestKind::Deletion], 2);
     })
     .await;
 }

@@ -4,7 +4,7 @@ use domicile::cli::attest::{Verify, verify};
 use domicile::desk::visitor::{Permissions, Visitor};
 use domicile::ledger::RequestAction;
 use domicile::ledger::acts::{Refusal, RefusalReason};
-use domicile::ledger::model::{Submission, Kind};
+use domicile::ledger::model::{Submission, PrivacyRequestKind};
 
 use super::bed::{Bed, CANARY, auditor, lead, visitor};
 use super::canary;
@@ -19,7 +19,7 @@ async fn an_auditor_takes_the_record_away_and_checks_it() {
         bed.visitor(lead("ada"));
         let request = Submission {
             needs_approval: true,
-            ..canary(Kind::Deletion)
+            ..canary(PrivacyRequestKind::Deletion)
         };
         let id = bed.ledger.file(&request, &bed.targets()).await;
         let address = format!("/requests/{id}");
@@ -103,7 +103,7 @@ async fn audit_entries_are_sentences_with_labeled_details() {
     bounded(async {
         let mut bed = Bed::new().await;
         bed.visitor(auditor());
-        let request = canary(Kind::Deletion);
+        let request = canary(PrivacyRequestKind::Deletion);
         let id = bed.ledger.file(&request, &bed.targets()).await;
         let deny = RequestAction::Refuse(Refusal {
             reason: RefusalReason::Exempt,

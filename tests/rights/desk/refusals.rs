@@ -2,14 +2,14 @@
 
 use domicile::ledger::RequestAction;
 use domicile::ledger::acts::{Refusal, RefusalReason};
-use domicile::ledger::model::{Submission, Kind};
+use domicile::ledger::model::{Submission, PrivacyRequestKind};
 use uuid::Uuid;
 
 use super::bed::{Bed, lead};
 use super::canary;
 use crate::bounded;
 
-async fn submit_for_approval(bed: &Bed, kind: Kind) -> Uuid {
+async fn submit_for_approval(bed: &Bed, kind: PrivacyRequestKind) -> Uuid {
     let filing = Submission {
         needs_approval: true,
         ..canary(kind)
@@ -24,7 +24,7 @@ async fn an_invalid_section_keeps_the_form_and_a_refusal_ends_the_steps() {
         bed.visitor(lead("ada"));
         let address = format!(
             "/requests/{}",
-            submit_for_approval(&bed, Kind::Deletion).await
+            submit_for_approval(&bed, PrivacyRequestKind::Deletion).await
         );
         let refuse = format!("{address}/refuse");
         let page = bed.get(&address).await;
@@ -66,9 +66,9 @@ async fn closed_requests_can_be_filtered_by_refusal() {
         });
         let mut ids = Vec::new();
         for (kind, act) in [
-            (Kind::Deletion, &refuse),
-            (Kind::Correction, &refuse),
-            (Kind::Deletion, &RequestAction::Withdraw),
+            (PrivacyRequestKind::Deletion, &refuse),
+            (PrivacyRequestKind::Correction, &refuse),
+            (PrivacyRequestKind::Deletion, &RequestAction::Withdraw),
         ] {
             let id = submit_for_approval(&bed, kind).await;
             bed.ledger.gateway.apply_action(id, "user/ben", act).await.unwrap();

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use domicile::api::rights_workflow::Regime;
 use domicile::ledger::acts::Letter;
-use domicile::ledger::model::{Submission, Identifiers, Kind, RequestState};
+use domicile::ledger::model::{Submission, Identifiers, PrivacyRequestKind, RequestState};
 use domicile::ledger::{RequestAction, AttemptResult};
-use domicile::rules::deadlines::{clocks, rules, year_of};
+use domicile::rules::deadlines::{clocks, rules, year_at};
 use jiff::{SignedDuration, Timestamp, ToSpan as _, Zoned};
 use uuid::Uuid;
 
@@ -42,9 +42,9 @@ impl Bed {
         let filing = Submission {
             regimes: regimes.to_vec(),
             received_at,
-            ..canary(Kind::Correction)
+            ..canary(PrivacyRequestKind::Correction)
         };
-        let due = clocks(regimes, filing.kind, received_at).unwrap();
+        let due = compute_deadlines(regimes, filing.kind, received_at).unwrap();
         let sealed = self
             .ledger
             .keyring
@@ -62,7 +62,7 @@ impl Bed {
     }
 
     async fn metrics(&self, regime: Regime, received_at: Timestamp) -> Page {
-        let year = year_of(rules(regime), received_at);
+        let year = year_at(rules(regime), received_at);
         self.get(&format!("/figures.csv?year={year}")).await
     }
 }
@@ -78,7 +78,7 @@ async fn a_refused_request_stays_on_the_list_with_its_address_until_the_letter_i
                 ("customerId", "customer-six"),
                 ("email", &*email),
             ]),
-            ..canary(Kind::Deletion)
+            ..canary(PrivacyRequestKind::Deletion)
         };
         let id = bed.ledger.file(&filing, &bed.targets()).await;
         let (path, letters) = (format!("/requests/{id}"), format!("/requests/{id}/letters"));
@@ -237,7 +237,7 @@ async fn each_law_counts_late_requests_by_its_own_deadline() {
 
         // The CCPA's deadline is the end of April 15 in California, or of May 30 if extended. The GDPR's is April 2 or June 2.
         let received = "2020-03-02T18:00:00Z".parse().unwrap();
-        let extended_to = clocks(&LAWS, Kind::Correction, received).unwrap().extension.unwrap().to;
+        let extended_to = compute_deadlines(&LAWS, PrivacyRequestKind::Correction, received).unwrap().extension.unwrap().to;
         for (closed_at, extended) in [("2020-04-16T06:59Z", false), ("2020-04-16T07:00Z", false), ("2020-06-01T12:00Z", true)] {
             let id = bed.submit_correction(&LAWS, received).await;
             if extended {
@@ -322,7 +322,7 @@ async fn an_export_that_was_never_downloaded_is_deleted_only_after_a_confirmatio
     bounded(async {
         let mut bed = Bed::new().await;
         bed.visitor(lead("ada"));
-        let id = bed.ledger.file(&canary(Kind::Access), &bed.targets()).await;
+        let id = bed.ledger.file(&canary(PrivacyRequestKind::Access), &bed.targets()).await;
         for target in bed.targets() {
             bed.ledger.export(&target, &[b"data"], true).await;
         }
@@ -349,7 +349,7 @@ async fn a_request_is_marked_as_replaced_only_with_a_valid_replacement() {
         let mut bed = Bed::new().await;
         bed.visitor(lead("ada"));
         let targets = bed.targets();
-        let id = bed.ledger.file(&canary(Kind::Deletion), &targets).await;
+        let id = bed.ledger.file(&canary(PrivacyRequestKind::Deletion), &targets).await;
         let retry = AttemptResult::Retry {
             after: Duration::from_secs(100),
             reason: "identifier",
@@ -368,8 +368,8 @@ async fn a_request_is_marked_as_replaced_only_with_a_valid_replacement() {
         );
         assert_eq!(page.text.matches("<button class=\"first\">").count(), 1);
 
-        let other_kind = bed.ledger.file(&canary(Kind::OptOut), &targets).await;
-        let withdrawn = bed.ledger.file(&canary(Kind::Deletion), &targets).await;
+        let other_kind = bed.ledger.file(&canary(PrivacyRequestKind::OptOut), &targets).await;
+        let withdrawn = bed.ledger.file(&canary(PrivacyRequestKind::Deletion), &targets).await;
         bed.apply(withdrawn, &RequestAction::Withdraw).await;
         for (reference, error) in [
             (String::new(), "Enter the full reference"),
@@ -385,7 +385,7 @@ async fn a_request_is_marked_as_replaced_only_with_a_valid_replacement() {
             );
         }
         assert_eq!(bed.ledger.state(id).await, RequestState::Open);
-        let replacement = bed.ledger.file(&canary(Kind::Deletion), &targets).await;
+        let replacement = bed.ledger.file(&canary(PrivacyRequestKind::Deletion), &targets).await;
         assert_eq!(
             bed.press(&page, &supersede, &format!("replacement=+{replacement}"))
                 .await

@@ -1,7 +1,7 @@
 //! Tests opening a request by the reference that a letter or a list shows.
 
 use domicile::ledger::RequestAction;
-use domicile::ledger::model::{Submission, Kind};
+use domicile::ledger::model::{Submission, PrivacyRequestKind};
 use uuid::Uuid;
 
 use super::bed::{Bed, CANARY, visitor};
@@ -12,7 +12,7 @@ use crate::bounded;
 async fn a_request_is_opened_by_its_reference() {
     bounded(async {
         let bed = Bed::new().await;
-        let id = bed.ledger.file(&canary(Kind::Access), &bed.targets()).await;
+        let id = bed.ledger.file(&canary(PrivacyRequestKind::Access), &bed.targets()).await;
         let list = bed.get("/open").await;
         let search = async |text: &str| {
             let response = bed
@@ -43,7 +43,7 @@ async fn a_short_reference_finds_open_and_closed_requests() {
     bounded(async {
         let mut bed = Bed::new().await;
         let targets = bed.targets();
-        let first = bed.ledger.file(&canary(Kind::Access), &targets).await;
+        let first = bed.ledger.file(&canary(PrivacyRequestKind::Access), &targets).await;
         let short = first.to_string()[24..].to_uppercase();
         assert_eq!(search(&bed, &short).await, format!("/requests/{first}"));
         let unknown = bed.get(&search(&bed, "000000000000").await).await;
@@ -53,12 +53,12 @@ async fn a_short_reference_finds_open_and_closed_requests() {
         // One millisecond later, with the same last 12 digits.
         let same_suffix = Submission {
             id: Uuid::from_u128(first.as_u128() + (1 << 80)),
-            ..canary(Kind::OptOut)
+            ..canary(PrivacyRequestKind::OptOut)
         };
         let second = bed.ledger.file(&same_suffix, &targets).await;
         let withdrawn = bed.ledger.gateway.apply_action(second, "ben", &RequestAction::Withdraw);
         withdrawn.await.unwrap();
-        let other = bed.ledger.file(&canary(Kind::Access), &targets).await;
+        let other = bed.ledger.file(&canary(PrivacyRequestKind::Access), &targets).await;
         let results = search(&bed, &short).await;
         let page = bed.get(&results).await.text;
         let listed = [first, second, other].map(|id| page.contains(&format!("/requests/{id}")));

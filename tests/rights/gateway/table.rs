@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use domicile::cli::file::filing::{self, Answer, Terms};
-use domicile::ledger::model::Kind;
+use domicile::ledger::model::PrivacyRequestKind;
 use domicile::table::settings::{Facts, Settings};
 use domicile::table::{Understood, results, understand};
 use tokio::sync::Mutex;
@@ -75,10 +75,10 @@ async fn a_table_is_filed_once_however_often_it_is_sent() {
         let again = file(&table, gateway.client("forms-token"), &facts, false).await;
         let results: Vec<&str> = again.outcomes.values().map(|o| o.result.as_str()).collect();
         assert_eq!(results, ["filed", "filed before"]);
-        assert_eq!(again.outcomes[&(3, Kind::Deletion)].reference, outcomes[&9].reference);
+        assert_eq!(again.outcomes[&(3, PrivacyRequestKind::Deletion)].reference, outcomes[&9].reference);
         assert_eq!(count(&bed).await, 1201);
 
-        let id = &again.outcomes[&(2, Kind::Deletion)].reference;
+        let id = &again.outcomes[&(2, PrivacyRequestKind::Deletion)].reference;
         let request = gateway.client("forms-token").get(&format!("/v1/requests/{id}")).await;
         assert_eq!((&request.body["kind"], &request.body["channel"]), (&json!("deletion"), &json!("operator")));
         assert_no_leak(&bed);

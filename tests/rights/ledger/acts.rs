@@ -4,7 +4,7 @@
 use domicile::api::names::rights::Role;
 use domicile::ledger::acts::{ConditionalOutcome, Refusal, RefusalReason, RequestVersion};
 use domicile::ledger::looks::SubjectAccess;
-use domicile::ledger::model::{Submission, Kind, RequestState};
+use domicile::ledger::model::{Submission, PrivacyRequestKind, RequestState};
 use domicile::ledger::{RequestAction, ActionOutcome, LedgerError};
 use serde_json::{Value, json};
 use uuid::Uuid;
@@ -135,8 +135,8 @@ async fn a_refused_request_ends_with_its_reason_unless_somebody_was_erased() {
             desk.gateway.apply_action(id, "ben", &act).await
         };
         for (kind, state) in [
-            (Kind::Deletion, RequestState::Withdrawn),
-            (Kind::Correction, RequestState::Closed),
+            (PrivacyRequestKind::Deletion, RequestState::Withdrawn),
+            (PrivacyRequestKind::Correction, RequestState::Closed),
         ] {
             let filing = Submission { kind, ..unproven() };
             let id = desk.file(&filing, &both()).await;

@@ -1,7 +1,7 @@
 //! Tests exports for access requests (claiming, completeness, delivery and expiry) and the request
 //! kinds that staff complete manually.
 
-use domicile::ledger::model::{Submission, Finding, Kind, RequestState, Severity};
+use domicile::ledger::model::{Submission, Finding, PrivacyRequestKind, RequestState, Severity};
 use domicile::ledger::workflow_file::Target;
 use domicile::ledger::{RequestAction, ActionOutcome, ClaimedStep, StoreChunkResult, Ledger, LedgerError, StepId};
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ use super::desk::{Desk, both, reviewed, said};
 use super::{HERE, LEASE, claim};
 use crate::bounded;
 
-fn asks(kind: Kind) -> Submission {
+fn asks(kind: PrivacyRequestKind) -> Submission {
     Submission {
         kind,
         ..reviewed(true)
@@ -81,7 +81,7 @@ async fn whoever_claims_erasures_never_gets_somebody_who_wants_a_copy() {
             .await
             .unwrap();
         desk.bed.upgrade(&mut desk.root, "w", 5).await;
-        let copy = desk.file(&asks(Kind::Access), &targets).await;
+        let copy = desk.file(&asks(PrivacyRequestKind::Access), &targets).await;
         let deletion = desk.file(&reviewed(true), &targets).await;
 
         for target in ["a", "b"] {
@@ -104,7 +104,7 @@ async fn a_copy_waits_until_somebody_has_it_and_then_nothing_of_it_is_left() {
     bounded(async {
         let targets = both();
         let desk = Desk::with(&targets).await;
-        let id = desk.file(&asks(Kind::Access), &targets).await;
+        let id = desk.file(&asks(PrivacyRequestKind::Access), &targets).await;
         let large = vec![7; 250_000];
         let lane = desk
             .export(&targets[0], &[b"one", &large, b""], true)
@@ -155,7 +155,7 @@ async fn a_copy_waits_until_somebody_has_it_and_then_nothing_of_it_is_left() {
         assert_eq!((desk.pieces().await, desk.erased().await), (0, 0));
 
         // An access request without a match goes to review, like a deletion.
-        let stranger = desk.file(&asks(Kind::Access), &targets).await;
+        let stranger = desk.file(&asks(PrivacyRequestKind::Access), &targets).await;
         for target in &targets {
             desk.export(target, &[b""], false).await;
         }
@@ -183,7 +183,7 @@ async fn nothing_is_ready_that_isnt_whole() {
     bounded(async {
         let targets = [target("a", &[HERE])];
         let desk = Desk::with(&targets).await;
-        let id = desk.file(&asks(Kind::Access), &targets).await;
+        let id = desk.file(&asks(PrivacyRequestKind::Access), &targets).await;
         let brief = std::time::Duration::from_millis(50);
         let keep = async |step: &ClaimedStep, n: i32| {
             let piece = vec![u8::try_from(n).unwrap(); 40];
@@ -214,7 +214,7 @@ async fn nothing_is_ready_that_isnt_whole() {
         assert_eq!(desk.state(id).await, RequestState::Ready);
 
         // A chunk beyond the size limit is rejected.
-        let id = desk.file(&asks(Kind::Access), &targets).await;
+        let id = desk.file(&asks(PrivacyRequestKind::Access), &targets).await;
         let step = claim_export(&desk.worker, "a").await.unwrap();
         assert_eq!(keep(&step, 0).await, StoreChunkResult::Stored);
         let full = "INSERT INTO ledger.piece SELECT $1, -1, n, decode(repeat('00', 30), 'hex') FROM generate_series(1, 4095) n";
@@ -231,7 +231,7 @@ async fn what_nobody_fetches_expires_and_says_so() {
     bounded(async {
         let targets = [target("a", &[HERE])];
         let desk = Desk::with(&targets).await;
-        let late = desk.file(&asks(Kind::Access), &targets).await;
+        let late = desk.file(&asks(PrivacyRequestKind::Access), &targets).await;
         desk.export(&targets[0], &[b"x"], true).await;
         assert_eq!(desk.worker.expire_exports().await, Ok(0));
         // The deadline passed eight days ago, but the export has only been ready for one day.
@@ -252,10 +252,10 @@ async fn what_no_worker_can_do_waits_for_a_person_who_says_what_came_of_it() {
     bounded(async {
         let targets = both();
         let desk = Desk::with(&targets).await;
-        let correction = desk.file(&asks(Kind::Correction), &targets).await;
+        let correction = desk.file(&asks(PrivacyRequestKind::Correction), &targets).await;
         let opt_out = Submission {
             needs_approval: true,
-            ..asks(Kind::OptOut)
+            ..asks(PrivacyRequestKind::OptOut)
         };
         let opt_out = desk.file(&opt_out, &targets).await;
         assert_eq!(desk.state(correction).await, RequestState::InReview);
@@ -301,12 +301,12 @@ async fn copies_are_work_of_their_own_and_earlier_programs_hear_of_them_in_their
     bounded(async {
         let targets = both();
         let desk = Desk::with(&targets).await;
-        let ready = desk.file(&asks(Kind::Access), &targets).await;
+        let ready = desk.file(&asks(PrivacyRequestKind::Access), &targets).await;
         for target in &targets {
             desk.export(target, &[b"x"], true).await;
         }
-        let by_hand = desk.file(&asks(Kind::Correction), &targets).await;
-        desk.file(&asks(Kind::Access), &targets).await;
+        let by_hand = desk.file(&asks(PrivacyRequestKind::Correction), &targets).await;
+        desk.file(&asks(PrivacyRequestKind::Access), &targets).await;
         desk.file(&reviewed(true), &targets).await;
 
         let counts = desk.counts().await;
@@ -316,9 +316,9 @@ async fn copies_are_work_of_their_own_and_earlier_programs_hear_of_them_in_their
             .map(|o| (o.kind, o.state, o.count))
             .collect();
         let wanted = [
-            (Kind::Access, RequestState::Open, 1),
-            (Kind::Access, RequestState::Ready, 1),
-            (Kind::Correction, RequestState::InReview, 1),
+            (PrivacyRequestKind::Access, RequestState::Open, 1),
+            (PrivacyRequestKind::Access, RequestState::Ready, 1),
+            (PrivacyRequestKind::Correction, RequestState::InReview, 1),
         ];
         assert_eq!(others, wanted);
         let steps: Vec<_> = counts
@@ -375,7 +375,7 @@ async fn a_copy_is_held_as_long_as_the_rules_leave_something_out() {
         let left_out = [Finding::new(Severity::Omission, "list history")];
         let told = desk.worker.report_findings("a", HERE, None, &left_out).await;
         assert_eq!(told, Ok(true));
-        let id = desk.file(&asks(Kind::Access), &targets).await;
+        let id = desk.file(&asks(PrivacyRequestKind::Access), &targets).await;
         desk.export(&targets[0], &[b"one"], true).await;
         assert_eq!(desk.state(id).await, RequestState::InReview);
         assert_eq!(desk.gateway.get_archive(id).await, Ok(None));

@@ -15,9 +15,9 @@ use domicile::ledger::record::log_restore;
 use domicile::operator::common::context::{Context, Metrics};
 use domicile::operator::common::settings::Settings;
 use domicile::operator::workflow::record::sign_head;
-use domicile::rules::record::check::{Check, CheckedRecord};
-use domicile::rules::record::file::{Begin, End, Entry, line};
-use domicile::rules::residency::attestation::chain::{Broken, KnownElsewhere};
+use domicile::rules::record::check::{AuditLogVerifier, VerifiedAuditLog};
+use domicile::rules::record::file::{ExportHeader, ExportTrailer, ExportEntry, to_json_line};
+use domicile::rules::residency::attestation::chain::{ChainError, TrustAnchors};
 use jiff::Timestamp;
 use kube::runtime::events::{Recorder, Reporter};
 use kube::runtime::reflector;
@@ -147,28 +147,28 @@ impl Operator {
 }
 
 /// Reads the audit log in this session, as the desk exports it.
-async fn entries(root: &Session) -> Vec<Entry> {
+async fn entries(root: &Session) -> Vec<ExportEntry> {
     let row = root.query_one("SELECT desk.record(0, 100000)", &[]).await;
     serde_json::from_value(row.unwrap().get(0)).unwrap()
 }
 
-fn check(entries: &[Entry], known: &KnownElsewhere) -> Result<CheckedRecord, Broken> {
-    let mut check = Check::begin(&line(&Begin::of("records", "w")).unwrap(), known)?;
-    let mut end = End::default();
+fn check(entries: &[ExportEntry], known: &TrustAnchors) -> Result<VerifiedAuditLog, ChainError> {
+    let mut check = AuditLogVerifier::from_header(&to_json_line(&ExportHeader::new("records", "w")).unwrap(), known)?;
+    let mut end = ExportTrailer::default();
     for entry in entries {
-        end.count(entry);
-        check.line(&line(entry).unwrap())?;
+        end.add_entry(entry);
+        check.push_line(&to_json_line(entry).unwrap())?;
     }
-    check.line(&line(&end).unwrap())?;
-    check.end(Timestamp::now())
+    check.push_line(&to_json_line(&end).unwrap())?;
+    check.finish(Timestamp::now())
 }
 
-async fn holds(root: &Session) -> CheckedRecord {
-    check(&entries(root).await, &KnownElsewhere::default()).unwrap()
+async fn holds(root: &Session) -> VerifiedAuditLog {
+    check(&entries(root).await, &TrustAnchors::default()).unwrap()
 }
 
 async fn refused(root: &Session) -> String {
-    let checked = check(&entries(root).await, &KnownElsewhere::default());
+    let checked = check(&entries(root).await, &TrustAnchors::default());
     checked.expect_err("the audit log was tampered with").to_string()
 }
 
@@ -209,7 +209,7 @@ async fn what_is_done_is_signed_and_nobody_waits_for_that() {
         idle.batch_execute(open).await.unwrap();
         operator.sign(&desk.bed).await;
         let checked = holds(&desk.root).await;
-        assert_eq!((checked.entries, checked.signed.number), (3, 3));
+        assert_eq!((checked.entries, checked.checkpoint.number), (3, 3));
 
         // Actions are not blocked while another transaction extends the chain.
         let held = desk.bed.superuser(&database("w")).await;
@@ -224,7 +224,7 @@ async fn what_is_done_is_signed_and_nobody_waits_for_that() {
         assert_eq!(one, two);
         operator.sign(&desk.bed).await;
         let checked = holds(&desk.root).await;
-        assert_eq!((checked.entries, checked.signed.before), (8, Some(3)));
+        assert_eq!((checked.entries, checked.checkpoint.previous_signed), (8, Some(3)));
         let all = entries(&desk.root).await;
         assert_eq!(operator.head(), all[7].hash);
         for id in since {
@@ -305,9 +305,9 @@ async fn whatever_is_changed_in_the_ledger_is_found() {
             .iter()
             .any(|(path, event)| path.contains("/events/") && event["reason"] == "RecordBroken");
         assert!(event, "no RecordBroken event was emitted");
-        let known = KnownElsewhere {
+        let known = TrustAnchors {
             since: Some(operator.head()),
-            ..KnownElsewhere::default()
+            ..TrustAnchors::default()
         };
         let checked = check(&entries(&desk.root).await, &known).unwrap();
         assert_eq!(checked.entries, 24);
@@ -332,12 +332,12 @@ async fn texts_go_after_a_while_and_the_chain_stays() {
         let all = entries(&desk.root).await;
         let told: Vec<bool> = all.iter().map(|e| e.text.is_some()).collect();
         assert_eq!(told, [true, false, true, false, true, true]);
-        assert_eq!(holds(&desk.root).await.gone, 2);
+        assert_eq!(holds(&desk.root).await.purged, 2);
         // Recent entries are kept even if their request is purged.
         let age = "UPDATE ledger.closed SET closed_at = closed_at - interval '3 years'";
         desk.root.batch_execute(age).await.unwrap();
         assert_eq!(desk.worker.purge_closed_requests(24).await, Ok(1));
-        assert_eq!(holds(&desk.root).await.gone, 2);
+        assert_eq!(holds(&desk.root).await.purged, 2);
     })
     .await;
 }
@@ -393,7 +393,7 @@ async fn restores(rounds: usize) {
         act(&desk, 1).await;
         operator.sign(&desk.bed).await;
         let checked = holds(&desk.root).await;
-        assert!(checked.signed.losses.is_empty());
+        assert!(checked.checkpoint.losses.is_empty());
         let all = entries(&desk.root).await;
         let there: BTreeSet<&str> = all.iter().filter_map(|e| e.text.as_deref()).collect();
         assert!(

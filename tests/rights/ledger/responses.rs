@@ -7,7 +7,7 @@ use domicile::ledger::acts::{Letter, Refusal, RefusalReason};
 use domicile::ledger::desk::TaskKind;
 use domicile::ledger::figures::{Disposition, ReportingYear, current_year};
 use domicile::ledger::looks::{SubjectAccess, EncryptedSubject};
-use domicile::ledger::model::{Channel, Submission, Identifiers, Kind, RequestState};
+use domicile::ledger::model::{Channel, Submission, Identifiers, PrivacyRequestKind, RequestState};
 use domicile::ledger::sealing::Keyring;
 use domicile::ledger::workflow_file::LostKeys;
 use domicile::ledger::{RequestAction, ActionOutcome, AttemptResult};
@@ -103,7 +103,7 @@ async fn a_contact_is_kept_only_while_a_response_is_owed() {
             desk.submit_and_apply(&filing(ADDRESS), &REFUSE).await,
             desk.submit_and_apply(
                 &Submission {
-                    kind: Kind::OptOut,
+                    kind: PrivacyRequestKind::OptOut,
                     ..filing(ADDRESS)
                 },
                 &done,

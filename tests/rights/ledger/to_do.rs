@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use domicile::ledger::desk::{RequestRow, OpenFilter, TaskKind};
-use domicile::ledger::model::{Submission, Finding, Kind, RequestState, Severity};
+use domicile::ledger::model::{Submission, Finding, PrivacyRequestKind, RequestState, Severity};
 use domicile::ledger::{RequestAction, AttemptResult};
 use nix::sys::signal::Signal;
 use uuid::Uuid;
@@ -14,7 +14,7 @@ use super::{HERE, claim, finished};
 use crate::bounded;
 use crate::servers::until;
 
-fn of_kind(kind: Kind) -> Submission {
+fn of_kind(kind: PrivacyRequestKind) -> Submission {
     Submission {
         kind,
         ..reviewed(true)
@@ -48,11 +48,11 @@ async fn what_waits_for_a_person_is_listed_by_its_legal_date() {
         for target in ["a", "b"] {
             assert_eq!(desk.finish(target, Some(false)).await, 1);
         }
-        let copy = file(&of_kind(Kind::Access), 20).await;
+        let copy = file(&of_kind(PrivacyRequestKind::Access), 20).await;
         for target in &targets {
             desk.export(target, &[b"data"], true).await;
         }
-        let correction = file(&of_kind(Kind::Correction), 10).await;
+        let correction = file(&of_kind(PrivacyRequestKind::Correction), 10).await;
         let unproven = Submission {
             needs_approval: true,
             ..reviewed(true)
@@ -179,11 +179,11 @@ async fn lists_have_what_is_looked_for_page_by_page() {
         let desk = Desk::with(&targets).await;
         let mut filed = Vec::new();
         for kind in [
-            Kind::Deletion,
-            Kind::Correction,
-            Kind::Deletion,
-            Kind::Access,
-            Kind::Correction,
+            PrivacyRequestKind::Deletion,
+            PrivacyRequestKind::Correction,
+            PrivacyRequestKind::Deletion,
+            PrivacyRequestKind::Access,
+            PrivacyRequestKind::Correction,
         ] {
             filed.push(desk.file(&of_kind(kind), &targets).await);
         }
@@ -207,13 +207,13 @@ async fn lists_have_what_is_looked_for_page_by_page() {
         assert_eq!((whole[0].steps, whole[0].steps_done), (2, 0));
         let rest = open(&all, None, Some(whole[1].cursor()), 2).await;
         assert_eq!(ids(&rest), filed[2..4]);
-        let deletions = open(&all, Some(Kind::Deletion), None, 10).await;
+        let deletions = open(&all, Some(PrivacyRequestKind::Deletion), None, 10).await;
         assert_eq!(ids(&deletions), [filed[0], filed[2]]);
-        let corrections = open(&all, Some(Kind::Correction), None, 10).await;
+        let corrections = open(&all, Some(PrivacyRequestKind::Correction), None, 10).await;
         assert_eq!(ids(&corrections), [filed[1], filed[4]]);
         let rest = open(
             &all,
-            Some(Kind::Correction),
+            Some(PrivacyRequestKind::Correction),
             Some(corrections[0].cursor()),
             10,
         )
@@ -248,7 +248,7 @@ async fn lists_have_what_is_looked_for_page_by_page() {
         let rest = instances.list_closed(&ways, None, before, 10).await.unwrap().value;
         assert_eq!(rest, ended[1..]);
         let refused = instances
-            .list_closed(&ways, Some(Kind::Correction), None, 10)
+            .list_closed(&ways, Some(PrivacyRequestKind::Correction), None, 10)
             .await;
         assert_eq!(ids(&refused.unwrap().value), [filed[1]]);
         let one = instances.get_request(filed[1]).await.unwrap().value.unwrap();

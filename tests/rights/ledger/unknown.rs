@@ -3,7 +3,7 @@
 
 use domicile::api::names::rights::Role;
 use domicile::ledger::demand::DemandClient;
-use domicile::rules::scaling::{Doubt, Pool, ScalingDecision, ScalingMemory, ScalingSettings};
+use domicile::rules::scaling::{BacklogError, PoolState, ScalingDecision, Autoscaler, ScalingSettings};
 use nix::sys::signal::Signal;
 use tokio_postgres::Client;
 
@@ -21,7 +21,7 @@ const STEP: f64 = 15.0;
 #[derive(Default)]
 struct Keeper {
     asker: DemandClient,
-    memory: ScalingMemory,
+    memory: Autoscaler,
     now: f64,
     workers: Option<u32>,
 }
@@ -31,7 +31,7 @@ impl Keeper {
         self.now += STEP;
         let reading = self.asker.read(bed.reach("w", Role::Observer)).await;
         let workers = self.workers.unwrap_or(WORKERS);
-        let pool = Pool {
+        let pool = PoolState {
             region: HERE.to_owned(),
             min: 0,
             max: 50,
@@ -40,12 +40,12 @@ impl Keeper {
             busy: 0,
         };
         let settings = ScalingSettings {
-            lag: 5.0,
+            startup_time: 5.0,
             promptness: 10.0,
-            connections: 1,
+            connections_per_worker: 1,
         };
         let decision = self.memory.decide(self.now, reading, &[pool], settings);
-        self.workers = Some(decision.wishes[0].workers);
+        self.workers = Some(decision.desired[0].workers);
         decision
     }
 
@@ -54,8 +54,8 @@ impl Keeper {
         let mut keeper = Self::default();
         for looks in 1..20 {
             let decision = keeper.look(bed).await;
-            assert_eq!(decision.doubt, None);
-            if decision.wishes[0].workers < WORKERS {
+            assert_eq!(decision.error, None);
+            if decision.desired[0].workers < WORKERS {
                 return looks;
             }
         }
@@ -76,10 +76,10 @@ async fn replace(root: &Client, body: &str) {
     .unwrap();
 }
 
-type Expected = fn(Doubt) -> bool;
+type Expected = fn(BacklogError) -> bool;
 
-const UNREAD: Expected = |doubt| matches!(doubt, Doubt::Unread(_));
-const IMPOSSIBLE: Expected = |doubt| matches!(doubt, Doubt::Impossible(_));
+const UNREAD: Expected = |doubt| matches!(doubt, BacklogError::Unavailable(_));
+const IMPOSSIBLE: Expected = |doubt| matches!(doubt, BacklogError::Inconsistent(_));
 
 /// Faulty responses as (description, PL/pgSQL body, expected error). In the body, `d` is the
 /// correct response.
@@ -146,22 +146,22 @@ const WRONG: [(&str, &str, Expected); 23] = [
     (
         "a response from a former primary",
         "RETURN d || '{\"timeline\": 0}'",
-        |doubt| doubt == Doubt::Former,
+        |doubt| doubt == BacklogError::FormerPrimary,
     ),
     (
         "a response from another ledger",
         "RETURN d || '{\"ledger\": \"1-1\", \"lanes\": [], \"steps\": 0}'",
-        |doubt| doubt == Doubt::Replaced,
+        |doubt| doubt == BacklogError::LedgerReplaced,
     ),
     (
         "an hour later",
         "RETURN d || jsonb_build_object('at', (d ->> 'at')::float8 + 3600, 'lanes', '[]'::jsonb, 'steps', 0)",
-        |doubt| doubt == Doubt::Clock,
+        |doubt| doubt == BacklogError::ClockJump,
     ),
     (
         "an hour earlier",
         "RETURN d || jsonb_build_object('at', (d ->> 'at')::float8 - 3600, 'lanes', '[]'::jsonb, 'steps', 0)",
-        |doubt| doubt == Doubt::Clock,
+        |doubt| doubt == BacklogError::ClockJump,
     ),
 ];
 
@@ -192,12 +192,12 @@ async fn holds(
 ) {
     let mut keeper = Keeper::default();
     for _ in 1..patience {
-        assert_eq!(keeper.look(&desk.bed).await.doubt, None, "before {what}");
+        assert_eq!(keeper.look(&desk.bed).await.error, None, "before {what}");
     }
     assert_eq!(keeper.workers, Some(WORKERS));
     happens().await;
     let decision = keeper.look(&desk.bed).await;
-    let doubt = decision.doubt;
+    let doubt = decision.error;
     assert!(doubt.is_some_and(expected), "{what}: {doubt:?}");
     assert_eq!(keeper.workers, Some(WORKERS), "scaled down by {what}");
     over().await;
@@ -226,9 +226,9 @@ async fn no_wrong_answer_lowers_a_pool() {
         };
         again().await;
         let mut keeper = Keeper::default();
-        assert_eq!(keeper.look(&desk.bed).await.doubt, None);
+        assert_eq!(keeper.look(&desk.bed).await.error, None);
         for _ in 0..2 * patience {
-            assert_eq!(keeper.look(&desk.bed).await.doubt, Some(Doubt::Stale));
+            assert_eq!(keeper.look(&desk.bed).await.error, Some(BacklogError::Stale));
             assert_eq!(keeper.workers, Some(WORKERS));
         }
         // The function returns text, may not be executed, or does not exist.

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use domicile::api::names::rights::{Role, role};
-use domicile::ledger::model::{Submission, Identifiers, Kind};
+use domicile::ledger::model::{Submission, Identifiers, PrivacyRequestKind};
 use domicile::ledger::{Ledger, EncryptedSubmission};
 use domicile::rules::deadlines::clocks;
 use domicile::shared::postgres::tls_client_config;
@@ -52,16 +52,16 @@ fn sealed(ledger: &Desk, numbers: Range<u32>) -> Vec<EncryptedSubmission> {
             let received_at = Timestamp::now().checked_sub(hours.hours()).unwrap();
             let filing = Submission {
                 kind: match n % 100 {
-                    0 => Kind::Correction,
-                    1 => Kind::OptOut,
-                    _ => Kind::Deletion,
+                    0 => PrivacyRequestKind::Correction,
+                    1 => PrivacyRequestKind::OptOut,
+                    _ => PrivacyRequestKind::Deletion,
                 },
                 needs_approval: matches!(n % 100, 2 | 3),
                 received_at: received_at.round(Unit::Millisecond).unwrap(),
                 identifiers: Identifiers::from_iter([("email", format!("{n}@mail.example"))]),
                 ..filing("")
             };
-            let clocks = clocks(&filing.regimes, filing.kind, filing.received_at).unwrap();
+            let clocks = compute_deadlines(&filing.regimes, filing.kind, filing.received_at).unwrap();
             let (first, last) = (clocks.acknowledge_by, clocks.answer_by);
             ledger.keyring.encrypt_submission(&filing, first, last).unwrap()
         })

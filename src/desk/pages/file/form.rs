@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use domicile_api::rights_workflow::Regime;
 use domicile_ledger::RequestView;
-use domicile_ledger::model::Kind;
+use domicile_ledger::model::PrivacyRequestKind;
 use domicile_ledger::workflow_file::Workflow;
 use domicile_rights::gateway::problem::{Fault, ProblemKind};
-use domicile_rules::deadlines::received_on;
+use domicile_rules::deadlines::receipt_date;
 use domicile_table::dates::Received;
 use domicile_table::grid::Cell;
 use domicile_table::requests::Request;
@@ -91,7 +91,7 @@ impl Form {
     pub(super) fn ask_again(&mut self, first: &RequestView) {
         self.kind = word(&first.kind);
         self.channel = word(&first.channel);
-        self.received = received_on(&first.regimes, first.kind, first.received_at).to_string();
+        self.received = receipt_date(&first.regimes, first.kind, first.received_at).to_string();
         if let [law] = first.regimes.as_slice() {
             self.law.clone_from(law);
         }
@@ -126,10 +126,10 @@ impl Form {
         &self,
         workflow: &Workflow,
         now: Timestamp,
-        takes_another: impl Fn(Kind, &[Regime]) -> bool,
+        takes_another: impl Fn(PrivacyRequestKind, &[Regime]) -> bool,
     ) -> Result<Value, Vec<Wrong>> {
         let mut wrong = Vec::new();
-        let kind = of_word::<Kind>(&self.kind);
+        let kind = of_word::<PrivacyRequestKind>(&self.kind);
         if kind.is_none() {
             wrong.push(Wrong::new("kind", "select a request type"));
         }
@@ -226,7 +226,7 @@ mod tests {
 
     fn request(sent: &str) -> Result<Value, Vec<Wrong>> {
         let now = "2026-12-24T10:00:00Z".parse().unwrap();
-        Form::read(sent.as_bytes()).request(&workflow(), now, |kind, _| kind == Kind::Access)
+        Form::read(sent.as_bytes()).request(&workflow(), now, |kind, _| kind == PrivacyRequestKind::Access)
     }
 
     #[test]

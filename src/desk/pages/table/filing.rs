@@ -12,7 +12,7 @@ use axum::body::{Body, Bytes};
 use axum::http::header;
 use axum::response::Response;
 use domicile_api::names::rights::FRONT_DESK;
-use domicile_ledger::model::Kind;
+use domicile_ledger::model::PrivacyRequestKind;
 use domicile_ledger::sealing::Keyring;
 use domicile_ledger::{SubmitResult, LedgerError, MAX_SUBMISSIONS_PER_BATCH, EncryptedSubmission};
 use domicile_rights::gateway::delivery::Delivery;
@@ -176,7 +176,7 @@ impl Work {
 
     async fn file(
         &mut self,
-        prepared: Vec<((u32, Kind), Result<Prepared, Problem>)>,
+        prepared: Vec<((u32, PrivacyRequestKind), Result<Prepared, Problem>)>,
     ) -> Result<(), LedgerError> {
         let ready = prepared.iter().filter_map(|(_, one)| one.as_ref().ok());
         let sealed: Vec<EncryptedSubmission> = ready.map(|one| one.sealed.clone()).collect();

@@ -11,7 +11,7 @@ use domicile_api::store_backup::{BackupStatus, Drill, RestoreTestResult};
 use domicile_api::{PrivacyDataStore, labels, names};
 use domicile_backup::backups::RecoveryTarget;
 use domicile_backup::order::{RESTORE_REQUEST_FILE, RestoreRequest};
-use domicile_rules::placement::Placed;
+use domicile_rules::placement::SlotAssignment;
 use domicile_rules::schedule::last_due;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -246,7 +246,7 @@ fn build_pod(
     location_signals: &NodeRequirements,
     settings: &Settings,
 ) -> Value {
-    let placement = Placed {
+    let placement = SlotAssignment {
         slot: 0,
         region: region.to_owned(),
         zone: String::new(),

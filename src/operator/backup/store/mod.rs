@@ -61,7 +61,7 @@ use domicile_backup::bucket::BackupBucket;
 use domicile_backup::place::{RECIPIENTS_FILE, format_recipients};
 use domicile_backup::retention;
 use domicile_ledger::failure::TargetError;
-use domicile_rules::schedule::longest_pause;
+use domicile_rules::schedule::longest_interval_days;
 use keys::{BackupKeys, PrivateKeys};
 use report::BackupStatusFields;
 use restore::RestoreProgress;
@@ -435,7 +435,7 @@ async fn reconcile_enabled_backups(
     if refreshed.is_ok_and(|refreshed| refreshed.fully_listed) {
         // A different bucket may hold backups from the same days, so keep the keys for the whole
         // retention window, regardless of what this bucket contains.
-        let interval_days = longest_pause(&spec.schedule, now).unwrap_or(1);
+        let interval_days = longest_interval_days(&spec.schedule, now).unwrap_or(1);
         let retention_window = i64::from(spec.keep_days) + i64::from(interval_days);
         let retention_window = retention::days_before(now, retention_window);
         let pruned = prune_expired(
@@ -533,7 +533,7 @@ async fn update_instance_secret(
     folder.tail_seconds = u64::try_from(spec.tail_seconds).unwrap_or(1);
     let oldest = catalog.inventory.as_ref().and_then(|c| c.oldest_backup);
     // The health check reports an invalid schedule.
-    let interval_days = longest_pause(&spec.schedule, now).ok();
+    let interval_days = longest_interval_days(&spec.schedule, now).ok();
     let keep_days = u32::try_from(spec.keep_days).unwrap_or(u32::MAX);
     folder.gone_after_days = interval_days.map(|interval_days| retention::residue_days(keep_days, interval_days));
     folder.oldest_day = oldest.map(retention::format_day);

@@ -9,7 +9,7 @@ use domicile_api::names;
 use domicile_api::privacy_data_store::{InstanceRole, InstanceStatus};
 use domicile_api::store_backup::{Backup, BackupStatus};
 use domicile_backup::retention::residue_days;
-use domicile_rules::schedule::{longest_pause, next_due};
+use domicile_rules::schedule::{longest_interval_days, next_due};
 use jiff::Timestamp;
 
 use super::contents::{BackupInventory, UndecryptableBackups};
@@ -146,7 +146,7 @@ fn keys_lost_message(inputs: &HealthInputs<'_>, inventory: &BackupInventory, los
 /// Describes a lifecycle rule that deletes or archives objects while they may still be needed.
 fn lifecycle_rule_conflict(spec: &Backup, rules: &BucketSeen, now: Timestamp) -> Option<String> {
     let keep_days = u32::try_from(spec.keep_days).unwrap_or(u32::MAX);
-    let needed = residue_days(keep_days, longest_pause(&spec.schedule, now).unwrap_or(1));
+    let needed = residue_days(keep_days, longest_interval_days(&spec.schedule, now).unwrap_or(1));
     let early = |days: Option<i32>| days.filter(|days| i64::from(*days) < i64::from(needed));
     let deleted = early(rules.expires_after_days).map(|days| (days, "deletes objects"));
     let archived = early(rules.archived_after_days);

@@ -8,7 +8,7 @@ use crate::common::pods::is_pod_ready;
 use crate::store::build::{DRAIN_ADVICE, commits_need_all_instances};
 use crate::store::elsewhere;
 use crate::store::observe::ObservedState;
-use crate::store::primary::instance_of;
+use crate::store::primary::instance_name;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::privacy_data_store::InstanceRole;
 
@@ -105,7 +105,7 @@ fn primary_lacks_quorum(observed: &ObservedState) -> bool {
     };
     let entries = || status.into_iter().flat_map(|s| &s.instances);
     let reports_no_primary = |voter: &&String| {
-        entries().any(|e| e.name == instance_of(voter) && e.no_primary == Some(true))
+        entries().any(|e| e.name == instance_name(voter) && e.no_primary == Some(true))
     };
     let without_primary = configuration.voters.iter().filter(reports_no_primary).count();
     without_primary > 0 && without_primary * 2 >= configuration.voters.len()

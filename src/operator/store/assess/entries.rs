@@ -9,7 +9,7 @@ use crate::store::lifecycle::disk_id;
 use domicile_api::labels;
 use domicile_api::privacy_data_store::InstanceStatus;
 use domicile_api::residency_policy::Data;
-use domicile_rules::residency::locate;
+use domicile_rules::residency::locate_node;
 
 /// Returns an entry for each placed instance and for each instance that is still being removed.
 pub(super) fn instance_statuses(input: &AssessmentInput<'_>) -> Vec<InstanceStatus> {
@@ -89,7 +89,7 @@ fn may_be_primary(input: &AssessmentInput<'_>, instance: &Instance<'_>) -> Optio
         .and_then(|s| s.node_name.as_deref())
         .filter(|n| !n.is_empty())?;
     let node = observed.nodes.iter().find(|n| n.name == name)?;
-    let location = locate(node, observed.regions.iter().map(AsRef::as_ref));
+    let location = locate_node(node, observed.regions.iter().map(AsRef::as_ref));
     location.region().map(permits)
 }
 

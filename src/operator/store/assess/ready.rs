@@ -20,7 +20,7 @@ use domicile_api::conditions::{ConditionDraft, reasons};
 use domicile_api::labels;
 use domicile_api::privacy_data_store::{Durability, InstanceRole};
 use domicile_rules::placement::Placement;
-use domicile_rules::residency::locate;
+use domicile_rules::residency::locate_node;
 
 /// The severity of an issue, most severe first. The most severe issue supplies the condition
 /// reason.
@@ -278,7 +278,7 @@ pub(super) fn no_node_message(observed: &ObservedState, placement: &Placement) -
         .iter()
         .map(|(region, count)| {
             let is_in_region = |n: &&domicile_rules::residency::NodeFacts| {
-                locate(n, observed.regions.iter().map(AsRef::as_ref)).region() == Some(region.as_str())
+                locate_node(n, observed.regions.iter().map(AsRef::as_ref)).region() == Some(region.as_str())
             };
             let region_nodes: Vec<&str> = observed.nodes.iter().filter(is_in_region).map(|n| n.name.as_str()).collect();
             let cause = if region_nodes.is_empty() {
@@ -321,7 +321,7 @@ fn minor_issue_messages(input: &AssessmentInput<'_>) -> Vec<String> {
         if !is_creation_permitted(observed, validated, instance, primary) && instance.pod.is_none() {
             messages.push(format!(
                 "instance {name} cannot be created: ResidencyPolicy {} does not permit it in region {region}",
-                validated.permissions.policy()
+                validated.permissions.policy_name()
             ));
         }
         if name == primary
@@ -356,7 +356,7 @@ fn explain_not_ready(observed: &ObservedState, instance: &Instance<'_>) -> (Opti
     if let Some(cause) = unschedulable_reason(pod) {
         let has_usable_node = observed.nodes.iter().any(|n| {
             n.usable
-                && locate(n, observed.regions.iter().map(AsRef::as_ref)).region()
+                && locate_node(n, observed.regions.iter().map(AsRef::as_ref)).region()
                     == Some(instance.placement.region.as_str())
         });
         if !has_usable_node {

@@ -119,7 +119,7 @@ pub fn waiting_for_node(observed: &ObservedState, validated: &ValidatedSpec, pla
     if message.is_empty() {
         message = format!(
             "no instance is in a region where ResidencyPolicy {} permits a primary",
-            validated.permissions.policy()
+            validated.permissions.policy_name()
         );
     }
     let mut draft = preserve_status(

@@ -21,29 +21,29 @@ use domicile_api::instance_status::Status;
 use domicile_api::names;
 use domicile_api::privacy_data_store::InstanceRole;
 use domicile_rules::residency::attestation::evidence::{
-    EndpointSeen, Evidence, InstanceReport, VolumeSeen,
+    ObservedEndpoint, StoreEvidence, ReplicationReport, ObservedVolume,
 };
-use domicile_rules::residency::attestation::judge::judge;
-use domicile_rules::residency::attestation::{AttestedKind, Content, Unobserved};
+use domicile_rules::residency::attestation::judge::evaluate_evidence;
+use domicile_rules::residency::attestation::{AttestedKind, AttestationContent, Unobserved};
 
 /// The report of each instance, or the reason why it is unavailable, by instance name.
-pub type InstanceReports = BTreeMap<String, Result<InstanceReport, String>>;
+pub type InstanceReports = BTreeMap<String, Result<ReplicationReport, String>>;
 
 /// Returns the PersistentVolumes that are bound to the store's PVCs.
-fn observed_volumes(observed: &ObservedState) -> Vec<VolumeSeen> {
+fn observed_volumes(observed: &ObservedState) -> Vec<ObservedVolume> {
     let bound_volumes = observed.pvcs.iter().filter_map(|pvc| {
         let volume = pvc.spec.as_ref()?.volume_name.clone()?;
         (!volume.is_empty()).then(|| (pvc.name_any(), volume))
     });
     bound_volumes
-        .map(|(pvc, volume)| VolumeSeen {
+        .map(|(pvc, volume)| ObservedVolume {
             affinity: match observed.volumes.get(&pvc) {
                 Some(info) if !info.missing => Ok(info.affinity.clone()),
                 _ => Err(format!(
                     "PersistentVolume {volume} was not found in the Kubernetes API"
                 )),
             },
-            claim: pvc,
+            pvc,
             volume,
         })
         .collect()
@@ -77,14 +77,14 @@ pub async fn fetch_reports(observed: &ObservedState) -> InstanceReports {
 }
 
 /// Extracts the replication connections and slots from an instance status.
-fn replication_report(status: &Status) -> Result<InstanceReport, String> {
+fn replication_report(status: &Status) -> Result<ReplicationReport, String> {
     let Some(slots) = &status.slots else {
         return Err("PostgreSQL on the instance did not respond".to_owned());
     };
     let streams: BTreeSet<String> = status.replication.iter().map(|r| r.name.clone()).collect();
     let may_have_streams = status.role == InstanceRole::Primary || !streams.is_empty();
-    Ok(InstanceReport {
-        streams: may_have_streams.then_some(streams),
+    Ok(ReplicationReport {
+        clients: may_have_streams.then_some(streams),
         slots: slots.iter().map(|s| (s.name.clone(), s.active)).collect(),
     })
 }
@@ -99,7 +99,7 @@ fn pod_ip(pod: &Pod) -> Option<IpAddr> {
 }
 
 /// Evaluates the observed state and the instance reports, and returns the content to attest.
-pub fn attestation_content(observed: &ObservedState, reports: InstanceReports) -> Content {
+pub fn attestation_content(observed: &ObservedState, reports: InstanceReports) -> AttestationContent {
     let store = observed.store.name_any();
     let validated = validate(observed);
     let policy = match (&validated, &observed.policy) {
@@ -121,7 +121,7 @@ pub fn attestation_content(observed: &ObservedState, reports: InstanceReports) -
         let report = report.map(|mut report| {
             let remote_slots: BTreeSet<String> = elsewhere::replication_slots(&observed.store);
             report.slots.retain(|slot, _| !remote_slots.contains(slot));
-            if let Some(streams) = &mut report.streams {
+            if let Some(streams) = &mut report.clients {
                 streams.retain(|name| !is_remote(name));
             }
             report
@@ -129,15 +129,15 @@ pub fn attestation_content(observed: &ObservedState, reports: InstanceReports) -
         (name, report)
     });
     let reports = reports.collect();
-    let mut content = judge(&Evidence {
+    let mut content = evaluate_evidence(&StoreEvidence {
         store: &store,
         deleting: observed.store.metadata.deletion_timestamp.is_some(),
         policy,
         regions: observed.regions.iter().map(AsRef::as_ref).collect(),
         nodes: &observed.nodes,
         primary: primary::current(&observed.store).map(|l| l.name),
-        alone: desired_instances(observed) < 2,
-        bound: scheduled_pods.collect(),
+        single_instance: desired_instances(observed) < 2,
+        bound_pods: scheduled_pods.collect(),
         volumes: observed_volumes(observed),
         reports,
         endpoints: observed_endpoints(observed),
@@ -151,8 +151,8 @@ pub fn attestation_content(observed: &ObservedState, reports: InstanceReports) -
         content.unobserved.push(Unobserved {
             kind: AttestedKind::Endpoint,
             subject: None,
-            why: "addresses outside this cluster are not checked; each cluster attests its own instances".to_owned(),
-            standing: true,
+            reason: "addresses outside this cluster are not checked; each cluster attests its own instances".to_owned(),
+            out_of_scope: true,
         });
         content.unobserved.sort();
     }
@@ -160,7 +160,7 @@ pub fn attestation_content(observed: &ObservedState, reports: InstanceReports) -
 }
 
 /// Returns the addresses in the store's read-write and read-only EndpointSlices.
-fn observed_endpoints(observed: &ObservedState) -> Vec<EndpointSeen> {
+fn observed_endpoints(observed: &ObservedState) -> Vec<ObservedEndpoint> {
     let store = observed.store.name_any();
     let slice_names = [names::rw(&store), names::ro(&store)];
     let slices = observed
@@ -183,7 +183,7 @@ fn observed_endpoints(observed: &ObservedState) -> Vec<EndpointSeen> {
             };
             let pod = observed.pods.iter().find(has_address).map(ResourceExt::name_any);
             if pod.is_some() || !multi_cluster {
-                observed_addresses.push(EndpointSeen {
+                observed_addresses.push(ObservedEndpoint {
                     slice: slice.clone(),
                     address: text.to_owned(),
                     pod,

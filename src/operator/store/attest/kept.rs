@@ -8,8 +8,8 @@ use serde_json::{Map, Value};
 
 use crate::common::envelopes::{StoredEnvelopes, entry_key};
 use crate::common::keyring::Keyring;
-use domicile_rules::residency::attestation::Body;
-use domicile_rules::residency::attestation::chain::{self, BUDGET, ChainTail};
+use domicile_rules::residency::attestation::StatementBody;
+use domicile_rules::residency::attestation::chain::{self, MAX_CHAIN_BYTES, ChainTail};
 use domicile_rules::residency::attestation::seal::{Envelope, PublicKey};
 
 impl StoredEnvelopes {
@@ -28,21 +28,21 @@ impl StoredEnvelopes {
             return Ok(None);
         };
         let envelope = self.parse_entry(last)?;
-        let statement = envelope.open(&self.public_key(&envelope, keyring)?)?;
+        let statement = envelope.verify(&self.public_key(&envelope, keyring)?)?;
         anyhow::ensure!(
             *last == entry_key(statement.sequence),
             "entry {last} has the wrong sequence number {}",
             statement.sequence
         );
         let full_tail = match &statement.content {
-            Body::Full(_) => None,
-            Body::Same(full) => {
+            StatementBody::Full(_) => None,
+            StatementBody::Same(full) => {
                 let full = self.parse_entry(&entry_key(full.sequence))?;
-                let full_statement = full.open(&self.public_key(&full, keyring)?)?;
-                Some(ChainTail::after(None, &full, &full_statement)?)
+                let full_statement = full.verify(&self.public_key(&full, keyring)?)?;
+                Some(ChainTail::from_entry(None, &full, &full_statement)?)
             }
         };
-        Ok(Some(ChainTail::after(
+        Ok(Some(ChainTail::from_entry(
             full_tail.as_ref(),
             &envelope,
             &statement,
@@ -51,7 +51,7 @@ impl StoredEnvelopes {
 
     fn public_key(&self, envelope: &Envelope, keyring: &Keyring) -> anyhow::Result<PublicKey> {
         if let Some(key) = keyring.get(envelope.keyid()) {
-            return Ok(key.public());
+            return Ok(key.public_key());
         }
         let name = format!("{}.pem", envelope.keyid());
         let pem = self.keys.get(&name);
@@ -105,7 +105,7 @@ pub(super) fn find_resume_point(
         },
         (Ok(Some(tail)), Some(remembered)) => {
             let same = tail.sequence == remembered.sequence && tail.hash == remembered.hash;
-            let later = tail.sequence > remembered.sequence && keyring.get(&tail.key).is_some();
+            let later = tail.sequence > remembered.sequence && keyring.get(&tail.next_key_id).is_some();
             if same || later {
                 ResumePoint {
                     tail: Some(tail),
@@ -135,8 +135,8 @@ pub(super) fn append_patch(
     let stored = stored.unwrap_or(&empty);
     let is_full_entry = |text: &String| {
         let envelope = serde_json::from_str::<Envelope>(text).ok();
-        let statement = envelope.and_then(|e| e.read().ok());
-        statement.is_some_and(|s| matches!(s.content, Body::Full(_)))
+        let statement = envelope.and_then(|e| e.read_unverified().ok());
+        statement.is_some_and(|s| matches!(s.content, StatementBody::Full(_)))
     };
     let sizes: Vec<(usize, bool)> = stored
         .entries
@@ -146,7 +146,7 @@ pub(super) fn append_patch(
     let prune_count = if discard_stored {
         sizes.len()
     } else {
-        chain::surplus(&sizes, stored.bytes_needed(&key, &text, signer), BUDGET)
+        chain::count_to_prune(&sizes, stored.bytes_needed(&key, &text, signer), MAX_CHAIN_BYTES)
     };
     stored.append_patch(prune_count, (key, text), signer)
 }

@@ -30,9 +30,9 @@ use crate::common::keyring::{self, Keyring};
 use crate::common::owned_objects::truncate_note;
 use domicile_api::conditions::{self, ConditionDraft, event_reasons, reasons};
 use domicile_api::{labels, names};
-use domicile_rules::residency::attestation::chain::{self, ChainTail, Maker};
+use domicile_rules::residency::attestation::chain::{self, ChainTail, StatementMetadata};
 use domicile_rules::residency::attestation::seal::{Envelope, NamedKey, PublicKey};
-use domicile_rules::residency::attestation::{Content, StoreRef};
+use domicile_rules::residency::attestation::{AttestationContent, StoreRef};
 use kept::{ResumePoint, append_patch, find_resume_point};
 
 /// The in-memory state of the attestation chains.
@@ -120,7 +120,7 @@ impl<'a> AttestationWriter<'a> {
         let content = evidence::attestation_content(self.observed, reports);
         // The cached tail lets most reconciliations skip reading the ConfigMap and the keys.
         let last = self.attestor.with_tails(|t| t.get(&self.key()).cloned());
-        if last.is_some() && !chain::due(last.as_ref(), &content, now) {
+        if last.is_some() && !chain::is_entry_due(last.as_ref(), &content, now) {
             return Ok(());
         }
         let keyring = keyring::load_or_create(&self.ctx.client, &self.ctx.namespace).await?;
@@ -134,7 +134,7 @@ impl<'a> AttestationWriter<'a> {
     async fn append(
         &self,
         keyring: &Keyring,
-        content: &Content,
+        content: &AttestationContent,
         now: Timestamp,
     ) -> anyhow::Result<()> {
         let stored = self.config_map.read("store").await?;
@@ -145,7 +145,7 @@ impl<'a> AttestationWriter<'a> {
             discard_stored,
             warn: warning,
         } = find_resume_point(stored.as_ref(), remembered, keyring);
-        if note.is_none() && !chain::due(tail.as_ref(), content, now) {
+        if note.is_none() && !chain::is_entry_due(tail.as_ref(), content, now) {
             // Another operator process, usually the previous leader, has already written this
             // attestation.
             if let Some(tail) = tail {
@@ -153,7 +153,7 @@ impl<'a> AttestationWriter<'a> {
             }
             return Ok(());
         }
-        let (signer, missing_key_note) = match tail.as_ref().map(|t| t.key.as_str()) {
+        let (signer, missing_key_note) = match tail.as_ref().map(|t| t.next_key_id.as_str()) {
             Some(key) => match keyring.get(key) {
                 Some(signer) => (signer, None),
                 None => (
@@ -166,14 +166,14 @@ impl<'a> AttestationWriter<'a> {
             },
             None => (keyring.current(), None),
         };
-        let next_key = (signer.public() != keyring.current().public())
-            .then(|| NamedKey::from(&keyring.current().public()));
+        let next_key = (signer.public_key() != keyring.current().public_key())
+            .then(|| NamedKey::from(&keyring.current().public_key()));
         let warnings: Vec<String> = [warning.then(|| note.clone()).flatten(), missing_key_note.clone()]
             .into_iter()
             .flatten()
             .collect();
         let notes: Vec<String> = [note, missing_key_note].into_iter().flatten().collect();
-        let metadata = Maker {
+        let metadata = StatementMetadata {
             program: concat!("domicile ", env!("CARGO_PKG_VERSION")).to_owned(),
             operator: self.ctx.identity.clone(),
             store: StoreRef {
@@ -181,13 +181,13 @@ impl<'a> AttestationWriter<'a> {
                 name: self.name.clone(),
                 uid: self.observed.store.uid().unwrap_or_default(),
             },
-            now,
+            observed_at: now,
         };
         let note = (!notes.is_empty()).then(|| notes.join("; "));
-        let statement = chain::next(tail.as_ref(), content.clone(), metadata, note, next_key);
+        let statement = chain::next_statement(tail.as_ref(), content.clone(), metadata, note, next_key);
         let envelope = signer.sign(&statement)?;
-        let tail = ChainTail::after(tail.as_ref(), &envelope, &statement)?;
-        self.write_entry(stored.as_ref(), discard_stored, &envelope, &signer.public(), &tail)
+        let tail = ChainTail::from_entry(tail.as_ref(), &envelope, &statement)?;
+        self.write_entry(stored.as_ref(), discard_stored, &envelope, &signer.public_key(), &tail)
             .await?;
         // The log holds a second copy of the hash, which lets an auditor detect a truncated chain.
         // Auditors filter the log by this exact message (docs/attestations.md): do not reword it.

@@ -20,14 +20,14 @@ use crate::store::validate::ValidatedSpec;
 use domicile_api::privacy_data_store::{Durability, InstanceElsewhere};
 use domicile_api::residency_policy::Data;
 use domicile_api::{labels, names};
-use domicile_rules::residency::violations::{Finder, Standing};
+use domicile_rules::residency::violations::{ViolationFinder, Compliance};
 
 /// Checks the instances and volumes of one store against its residency policy.
 struct ResidencyChecker<'a> {
     observed: &'a ObservedState,
     validated: &'a ValidatedSpec,
     primary: Option<&'a str>,
-    finder: Finder<'a>,
+    finder: ViolationFinder<'a>,
     single_instance: bool,
 }
 
@@ -47,11 +47,11 @@ impl ResidencyChecker<'_> {
 
     /// Applies `check` to each data category of the instance. The instance is a violation only if
     /// every category is.
-    fn evaluate(&self, name: &str, check: impl Fn(Data) -> Standing) -> Standing {
-        let mut compliance = Standing::Within;
+    fn evaluate(&self, name: &str, check: impl Fn(Data) -> Compliance) -> Compliance {
+        let mut compliance = Compliance::Within;
         for data in self.data_categories(name) {
             compliance = check(*data);
-            if !matches!(compliance, Standing::Outside(_)) {
+            if !matches!(compliance, Compliance::Outside(_)) {
                 break;
             }
         }
@@ -61,8 +61,8 @@ impl ResidencyChecker<'_> {
     /// Describes the location of an instance's volume if it is known to violate the policy.
     fn volume_violation(&self, name: &str) -> Option<String> {
         let affinity = self.observed.volumes.get(name)?.affinity.as_ref()?;
-        self.evaluate(name, |data| self.finder.reached_by(affinity, data))
-            .outside()
+        self.evaluate(name, |data| self.finder.check_volume(affinity, data))
+            .into_violation()
     }
 
     /// Returns whether an instance's volume could be anywhere. Without node affinity its location
@@ -76,10 +76,10 @@ impl ResidencyChecker<'_> {
     fn region_violation(&self, name: &str, region: Option<&String>) -> Option<String> {
         let region = region?;
         let check = |data| match self.validated.permissions.check(data, region) {
-            Ok(()) => Standing::Within,
-            Err(refusal) => Standing::Outside(refusal.to_string()),
+            Ok(()) => Compliance::Within,
+            Err(refusal) => Compliance::Outside(refusal.to_string()),
         };
-        self.evaluate(name, check).outside()
+        self.evaluate(name, check).into_violation()
     }
 }
 
@@ -91,7 +91,7 @@ impl ResidencyViolations {
             observed,
             validated,
             primary,
-            finder: Finder {
+            finder: ViolationFinder {
                 permissions: &validated.permissions,
                 regions: observed.regions.iter().map(AsRef::as_ref).collect(),
                 nodes: &observed.nodes,
@@ -115,20 +115,20 @@ impl ResidencyViolations {
             let Some(node) = node.filter(|n| !n.is_empty()) else {
                 continue;
             };
-            match checker.evaluate(&name, |data| checker.finder.on(node, data)) {
-                Standing::Outside(description) => {
+            match checker.evaluate(&name, |data| checker.finder.check_node(node, data)) {
+                Compliance::Outside(description) => {
                     let description = format!("{name} is on {description}");
-                    let group = if checker.finder.has_stayed(node, &selectors::required_node_affinity(pod)) {
+                    let group = if checker.finder.is_node_unchanged(node, &selectors::required_node_affinity(pod)) {
                         &mut unmoved
                     } else {
                         &mut violations.running
                     };
                     group.insert(name.clone(), description);
                 }
-                Standing::Unknown(description) => {
+                Compliance::Unknown(description) => {
                     violations.unverified.push(format!("{name} is bound to {description}"));
                 }
-                Standing::Within => {
+                Compliance::Within => {
                     if let Some(description) = checker.volume_violation(&name) {
                         let description = format!("the volume of {name} is on {description}");
                         violations.running.insert(name.clone(), description);

@@ -28,7 +28,7 @@ impl ResidencyViolations {
             }
         };
         ResidencySummary {
-            policy: validated.permissions.policy().to_owned(),
+            policy: validated.permissions.policy_name().to_owned(),
             basis: validated.permissions.basis(),
             running: self.running.len(),
             tolerated: self.tolerated.names().count(),
@@ -85,7 +85,7 @@ impl ResidencyViolations {
             );
             conditions::ConditionDraft::unknown(kind, reasons::UNKNOWN, message)
         } else {
-            let policy = validated.permissions.policy();
+            let policy = validated.permissions.policy_name();
             let message = format!(
                 "all instances and volumes are in regions that ResidencyPolicy {policy} permits"
             );

@@ -21,14 +21,14 @@ use crate::store::step::{ObjectKind, Step};
 use crate::store::validate::ValidatedSpec;
 use domicile_api::residency_policy::Data;
 use domicile_api::{labels, names};
-use domicile_rules::placement::Placed;
+use domicile_rules::placement::SlotAssignment;
 
 /// Plans the steps that create missing child objects, update outdated ones and delete obsolete
 /// ones.
 pub(super) fn ensure_children(
     observed: &ObservedState,
     validated: &ValidatedSpec,
-    placed: &[Placed],
+    placed: &[SlotAssignment],
     settings: &Settings,
     now: Timestamp,
     steps: &mut Vec<Step>,

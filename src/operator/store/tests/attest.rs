@@ -22,10 +22,10 @@ use super::world::{World, node, sample_world, settings, store};
 use crate::common::context::{Context, Metrics};
 use crate::common::envelopes::StoredEnvelopes;
 use domicile_api::conditions::{ConditionDraft, reasons};
-use domicile_rules::residency::attestation::chain::{Checked, Export, KnownElsewhere, verify};
+use domicile_rules::residency::attestation::chain::{VerifiedAttestation, AttestationExport, TrustAnchors, verify_chain};
 use domicile_rules::residency::attestation::seal::PublicKey;
 use domicile_rules::residency::attestation::{
-    AttestedFinding, AttestedKind, AttestedStanding, Body as Said,
+    AttestedFinding, AttestedKind, ResidencyVerdict, StatementBody as Said,
 };
 
 const CHAIN_PATH: &str = "/api/v1/namespaces/ns/configmaps/consumers-attestations";
@@ -168,15 +168,15 @@ impl FakeApiServer {
             .collect()
     }
 
-    fn export(&self) -> Export {
+    fn export(&self) -> AttestationExport {
         let stored = StoredEnvelopes::from_config_map(&serde_json::from_value(self.get(CHAIN_PATH)).unwrap());
         let stored = stored.parse().unwrap();
-        Export::new(stored.envelopes, &stored.keys)
+        AttestationExport::new(stored.envelopes, &stored.keys)
     }
 
     /// Verifies the stored chain against the keys with these numbers in the Secret, after checking
     /// that they are published.
-    fn verified_chain(&self, numbers: &[u32]) -> Vec<Checked> {
+    fn verified_chain(&self, numbers: &[u32]) -> Vec<VerifiedAttestation> {
         let published = self.get(PUBLIC_KEYS_PATH)["data"].clone();
         let ids = numbers.iter().map(|n| {
             let secret = self.get(KEY_SECRET_PATH)["data"][format!("{n}.pem")].clone();
@@ -184,16 +184,16 @@ impl FakeApiServer {
             let pem = String::from_utf8(pem).unwrap();
             let key =
                 domicile_rules::residency::attestation::seal::SigningKey::from_pem(&pem).unwrap();
-            let id = key.public().id();
+            let id = key.public_key().id();
             let public = published[format!("{id}.pem")].as_str().unwrap();
-            assert_eq!(PublicKey::from_pem(public).unwrap(), key.public());
+            assert_eq!(PublicKey::from_pem(public).unwrap(), key.public_key());
             id
         });
-        let trusted = KnownElsewhere {
+        let trusted = TrustAnchors {
             keys: ids.collect(),
-            ..KnownElsewhere::default()
+            ..TrustAnchors::default()
         };
-        verify(&self.export(), &trusted).unwrap()
+        verify_chain(&self.export(), &trusted).unwrap()
     }
 }
 
@@ -261,7 +261,7 @@ async fn writes_entry_only_on_change_and_hourly() {
     assert_eq!(server.take_writes(), [CHAIN_PATH, CHAIN_PATH]);
 
     let chain = server.verified_chain(&[1]);
-    let is_full = |c: &Checked| matches!(c.statement.content, Said::Full(_));
+    let is_full = |c: &VerifiedAttestation| matches!(c.statement.content, Said::Full(_));
     assert_eq!(
         chain.iter().map(is_full).collect::<Vec<_>>(),
         [true, true, false]
@@ -270,7 +270,7 @@ async fn writes_entry_only_on_change_and_hourly() {
         chain[0].statement.note.as_deref(),
         Some("no earlier attestations were found")
     );
-    let node = |c: &Checked| {
+    let node = |c: &VerifiedAttestation| {
         let found = c
             .content
             .findings
@@ -328,7 +328,7 @@ async fn scale_down_attests_no_violation() {
     let chain = server.verified_chain(&[1]);
     assert!(chain.len() > 1);
     for entry in chain {
-        let is_violation = |f: &&AttestedFinding| f.verdict == AttestedStanding::Outside;
+        let is_violation = |f: &&AttestedFinding| f.verdict == ResidencyVerdict::Outside;
         let found = entry.content.findings.iter().find(is_violation);
         assert_eq!(found, None);
     }
@@ -433,13 +433,13 @@ async fn old_key_introduces_new_key_and_lost_key_is_reported() {
     assert_attested(attest(&operator, &settled_store(), at_minute(61)).await);
     let chain = server.verified_chain(&[1]);
     assert_eq!(chain.len(), 3);
-    assert!(chain[1].key == chain[0].key && chain[2].key != chain[1].key);
+    assert!(chain[1].key_id == chain[0].key_id && chain[2].key_id != chain[1].key_id);
 
     // If the Secret is lost, a new key is generated, and the chain no longer verifies across the
     // change.
     server.objects.lock().unwrap().remove(KEY_SECRET_PATH);
     assert_attested(attest(&operator, &settled_store(), at_minute(120)).await);
-    assert!(verify(&server.export(), &KnownElsewhere::default()).is_err());
+    assert!(verify_chain(&server.export(), &TrustAnchors::default()).is_err());
     let warning = server.broken_chain_events().remove(0);
     assert!(
         warning.contains("the operator does not have that key"),

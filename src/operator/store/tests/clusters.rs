@@ -16,7 +16,7 @@ use domicile_api::conditions::{AVAILABLE, DECLARED, READY, STALLED};
 use domicile_api::privacy_data_store::{
     AgreedConfiguration, InstanceElsewhere, InstanceRole, declared_fingerprint,
 };
-use domicile_rules::placement::Placed;
+use domicile_rules::placement::SlotAssignment;
 
 /// Returns a store in us-west (the bootstrap cluster), us-east and eu-central, as the operator of
 /// `local_cluster` observes it.
@@ -216,7 +216,7 @@ fn pods_keep_witness_bucket_access_while_it_has_a_vote() {
             let status = s.status.as_mut().unwrap();
             status.configuration.as_mut().unwrap().witness = witness.map(str::to_owned);
         });
-        let placement = Placed {
+        let placement = SlotAssignment {
             slot: 101,
             region: "us-east".into(),
             zone: String::new(),

@@ -17,7 +17,7 @@ use crate::geography::affected::{self, Topology};
 use domicile_api::conditions::{self, reasons};
 use domicile_api::labels;
 use domicile_api::residency_policy::OnViolation;
-use domicile_rules::residency::{NodeFacts, locate};
+use domicile_rules::residency::{NodeFacts, locate_node};
 
 /// Returns a ready store with two instances in us-west and one in us-east, each on its own node
 /// with a local volume. Any of them may be the primary.
@@ -57,7 +57,7 @@ fn set_topology_label(world: &mut World, name: &str, region_name: &str) {
 /// Updates the nodes' verified region labels, as the topology controller does.
 pub(super) fn sync_region_labels(world: &mut World) {
     for node in &mut world.observed.nodes {
-        let location = locate(node, world.observed.regions.iter().map(AsRef::as_ref));
+        let location = locate_node(node, world.observed.regions.iter().map(AsRef::as_ref));
         match location.region() {
             Some(region) => {
                 let region = region.to_owned();
@@ -448,11 +448,11 @@ fn violating_instances(world: &World) -> Vec<String> {
         return vec![];
     };
     let regions = || world.observed.regions.iter().map(AsRef::as_ref);
-    let permissions = domicile_rules::residency::Permissions::resolve(policy, regions());
+    let permissions = domicile_rules::residency::ResidencyPermissions::resolve(policy, regions());
     let leader = primary_name(world);
     let region_of = |name: &str| {
         let node: &NodeFacts = world.observed.nodes.iter().find(|n| n.name == name)?;
-        locate(node, regions()).region().map(str::to_owned)
+        locate_node(node, regions()).region().map(str::to_owned)
     };
     let data = |name: &str| {
         if name == leader {

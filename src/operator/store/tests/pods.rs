@@ -19,8 +19,8 @@ use domicile_api::{PrivacyDataStore, labels};
 #[test]
 fn app_secret_lists_primary_eligible_hosts_first() {
     let world = World::new(&[("us-east", 1), ("us-west", 1)]);
-    let placed = domicile_rules::placement::place(
-        &[("us-east", 1), ("us-west", 1)].map(|(r, n)| domicile_rules::placement::Want {
+    let placed = domicile_rules::placement::assign_slots(
+        &[("us-east", 1), ("us-west", 1)].map(|(r, n)| domicile_rules::placement::RegionRequest {
             region: r.into(),
             instances: n,
         }),
@@ -28,7 +28,7 @@ fn app_secret_lists_primary_eligible_hosts_first() {
         &[],
         None,
     )
-    .placed;
+    .assignments;
     let secret = AppSecret::new(&world.observed.store, &placed, |r| r == "us-west");
     assert_eq!(secret.hosts, ["consumers-2.ns.svc", "consumers-1.ns.svc"]);
 }
@@ -68,7 +68,7 @@ fn missing_password_secret_stalls_new_store_and_degrades_running_one() {
 #[test]
 fn pod_spec_follows_store_spec_and_operator_settings() {
     let mut store = store(&[("us-west", 1)]);
-    let placement = domicile_rules::placement::Placed {
+    let placement = domicile_rules::placement::SlotAssignment {
         slot: 1,
         region: "us-west".into(),
         zone: String::new(),

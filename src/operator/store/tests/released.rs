@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::super::build;
 use super::super::nodes::NodeRequirements;
 use super::world::{settings, store};
-use domicile_rules::placement::Placed;
+use domicile_rules::placement::SlotAssignment;
 
 /// Builds the same set of objects as the JSON files hold: pods, PVCs and all child objects except
 /// Secrets.
@@ -19,7 +19,7 @@ fn current_objects() -> Vec<Value> {
         (2, "us-west", "b"),
         (3, "us-east", "a"),
     ];
-    let placements = placements.map(|(slot, region, zone)| Placed {
+    let placements = placements.map(|(slot, region, zone)| SlotAssignment {
         slot,
         region: region.into(),
         zone: zone.into(),

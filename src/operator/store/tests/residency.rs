@@ -8,7 +8,7 @@ use super::super::observe::ObservedStorageClass;
 use super::world::{World, policy, sample_world};
 use domicile_api::conditions::{self, reasons};
 use domicile_api::{ResidencyPolicy, labels};
-use domicile_rules::residency::volumes::Class;
+use domicile_rules::residency::volumes::StorageClassFacts;
 
 /// Limits the store's namespace to the ResidencyPolicy `name`. `None` means that this policy does
 /// not exist.
@@ -110,10 +110,10 @@ fn later_namespace_policy_prevents_recreating_forbidden_pods() {
 }
 
 fn storage_class(immediate: bool) -> ObservedStorageClass {
-    ObservedStorageClass::Found(Class {
+    ObservedStorageClass::Found(StorageClassFacts {
         name: "standard".into(),
         immediate,
-        ..Class::default()
+        ..StorageClassFacts::default()
     })
 }
 

@@ -27,7 +27,7 @@ use domicile_api::privacy_data_store::{AgreedConfiguration, InstanceRole, Instan
 use domicile_api::region::{NodeCriteria, RegionSpec};
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, labels, names};
 use domicile_rules::residency::NodeFacts;
-use domicile_rules::residency::violations::{Requirement, reaching};
+use domicile_rules::residency::violations::{Requirement, matching_nodes};
 
 pub(super) const NOW: Timestamp = Timestamp::UNIX_EPOCH;
 
@@ -458,14 +458,14 @@ impl World {
             }
             let affinity = volumes.get(&name).and_then(|v| v.affinity.as_ref());
             let reaches_volume = |n: &NodeFacts| {
-                affinity.is_none_or(|a| !reaching(a, std::slice::from_ref(n)).unwrap().is_empty())
+                affinity.is_none_or(|a| !matching_nodes(a, std::slice::from_ref(n)).unwrap().is_empty())
             };
             let Some(node) = nodes
                 .iter()
                 .find(|n| self.local_volumes && Some(&n.name) == current_node.as_ref())
                 .or_else(|| {
                     nodes.iter().find(|n| {
-                        let matching = reaching(&required, std::slice::from_ref(*n)).unwrap();
+                        let matching = matching_nodes(&required, std::slice::from_ref(*n)).unwrap();
                         n.usable && !matching.is_empty() && reaches_volume(n)
                     })
                 })

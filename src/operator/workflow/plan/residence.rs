@@ -15,7 +15,7 @@ use crate::workflow::validate::ValidatedSpec;
 use domicile_api::conditions::{self, reasons};
 use domicile_api::labels;
 use domicile_api::residency_policy::Data;
-use domicile_rules::residency::violations::{Finder, Standing};
+use domicile_rules::residency::violations::{ViolationFinder, Compliance};
 
 /// Returns whether the grace period for correcting a mistaken policy or Region change has expired.
 pub(super) fn is_grace_expired(observed: &ObservedState, settings: &Settings, now: Timestamp) -> bool {
@@ -40,7 +40,7 @@ pub(super) fn fence_violating_pods(
     findings: &mut PlanFindings,
     steps: &mut Vec<Step>,
 ) {
-    let finder = Finder {
+    let finder = ViolationFinder {
         permissions: &validated.permissions,
         regions: observed.regions.iter().map(AsRef::as_ref).collect(),
         nodes: &observed.nodes,
@@ -58,22 +58,22 @@ pub(super) fn fence_violating_pods(
         let Some(node) = node.filter(|n| !n.is_empty()) else {
             continue;
         };
-        let node_unchanged = || finder.has_stayed(node, &selectors::required_node_affinity(pod));
-        match finder.on(node, data) {
-            Standing::Within => {}
-            Standing::Outside(location) if !grace_expired && node_unchanged() => {
+        let node_unchanged = || finder.is_node_unchanged(node, &selectors::required_node_affinity(pod));
+        match finder.check_node(node, data) {
+            Compliance::Within => {}
+            Compliance::Outside(location) if !grace_expired && node_unchanged() => {
                 findings
                     .tolerated
                     .push(format!("pod {name} is on {location}"));
                 findings.spared_pods.insert(name);
             }
-            Standing::Unknown(location) => {
+            Compliance::Unknown(location) => {
                 findings
                     .unverified
                     .push(format!("pod {name} is bound to {location}"));
                 findings.spared_pods.insert(name);
             }
-            Standing::Outside(location) => {
+            Compliance::Outside(location) => {
                 findings.violations.push(format!("pod {name} is on {location}"));
                 if needs_fencing(pod) {
                     steps.push(Step::EmitEvent {

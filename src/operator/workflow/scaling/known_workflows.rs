@@ -13,7 +13,7 @@ use kube::ResourceExt;
 use super::reasons;
 use super::scale::ScaleOutcome;
 use domicile_api::RightsWorkflow;
-use domicile_rules::scaling::{Doubt, Outlook, Pool, Reason, WantedWorkers};
+use domicile_rules::scaling::{BacklogError, DeadlineForecast, PoolState, ScalingReason, DesiredWorkers};
 
 /// The number of consecutive failed reads after which the backlog counts as unknown. Fewer are
 /// tolerated because a failover takes about a second.
@@ -25,8 +25,8 @@ const STABILIZATION_WINDOW: Duration = Duration::from_secs(60);
 /// The scaling decision for one region's workers.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PoolScalingState {
-    pub observed: Pool,
-    pub desired: WantedWorkers,
+    pub observed: PoolState,
+    pub desired: DesiredWorkers,
     /// The result of applying the decision.
     pub outcome: ScaleOutcome,
 }
@@ -37,9 +37,9 @@ pub struct WorkflowScalingState {
     /// One entry for each region whose Deployment exists.
     pub pools: Vec<PoolScalingState>,
     /// The forecast of missed deadlines. `None` if unknown.
-    pub forecast: Option<Outlook>,
+    pub forecast: Option<DeadlineForecast>,
     /// Why the backlog is unknown, if it is.
-    pub backlog_error: Option<Doubt>,
+    pub backlog_error: Option<BacklogError>,
 }
 
 /// A workflow's latest scaling decision, with explanations for the status.
@@ -54,7 +54,7 @@ pub struct ScalingReport {
 /// The reported explanation of a region's worker count.
 struct Explanation {
     workers: u32,
-    kind: Discriminant<Reason>,
+    kind: Discriminant<ScalingReason>,
     updated_at: Instant,
     message: String,
 }
@@ -66,7 +66,7 @@ struct CacheEntry {
     state: WorkflowScalingState,
     reasons: HashMap<String, Explanation>,
     consecutive_failures: u32,
-    last_late_forecast: Option<(Instant, Outlook)>,
+    last_late_forecast: Option<(Instant, DeadlineForecast)>,
 }
 
 /// The scaling state of all workflows, by UID.
@@ -136,7 +136,7 @@ impl CacheEntry {
             state.forecast.clone_from(&self.state.forecast);
         }
         match &state.forecast {
-            Some(forecast) if forecast.late.steps > 0 => self.last_late_forecast = Some((now, forecast.clone())),
+            Some(forecast) if forecast.late.projected > 0 => self.last_late_forecast = Some((now, forecast.clone())),
             Some(_) => {
                 let late = self.last_late_forecast.take();
                 self.last_late_forecast = late.filter(|(at, _)| now.saturating_duration_since(*at) < STABILIZATION_WINDOW);
@@ -176,6 +176,6 @@ fn significant_fields(state: &WorkflowScalingState) -> impl PartialEq + use<> {
         .iter()
         .map(|p| (p.desired.region.clone(), p.desired.workers, p.outcome.clone()))
         .collect();
-    let late = state.forecast.as_ref().map(|o| o.late.steps > 0);
+    let late = state.forecast.as_ref().map(|o| o.late.projected > 0);
     (pools, late, state.backlog_error)
 }

@@ -9,7 +9,7 @@ use crate::workflow::backlog;
 use crate::workflow::workflows::WorkflowControllerState;
 use domicile_api::{PrivacyDataStore, RightsWorkflow};
 use domicile_ledger::demand;
-use domicile_rules::scaling::{Doubt, Reading};
+use domicile_rules::scaling::{BacklogError, BacklogSample};
 
 /// Queries and listens to one workflow's ledger.
 #[derive(Default)]
@@ -22,7 +22,7 @@ impl LedgerClient {
         controller_state: &WorkflowControllerState,
         workflow: &RightsWorkflow,
         store: &PrivacyDataStore,
-    ) -> Result<Reading, Doubt> {
+    ) -> Result<BacklogSample, BacklogError> {
         self.0
             .read(backlog::connect_to_ledger(controller_state, workflow, store))
             .await

@@ -40,8 +40,8 @@ use domicile_api::rights_workflow::Scaling;
 use domicile_api::{RightsWorkflow, labels};
 use domicile_ledger::demand::STATEMENT_TIMED_OUT;
 use domicile_rules::scaling::{
-    Binding, Doubt, Reading, Reason, ScalingDecision, ScalingMemory, ScalingSettings, StartLag,
-    WantedWorkers,
+    ScalingDriver, BacklogError, BacklogSample, ScalingReason, ScalingDecision, Autoscaler, ScalingSettings, StartupTimeEstimator,
+    DesiredWorkers,
 };
 
 /// How often the supervisor checks for created and deleted workflows.
@@ -102,8 +102,8 @@ pub async fn run(
                     uid,
                     started_at: Instant::now(),
                     ledger: LedgerClient::default(),
-                    autoscaler: ScalingMemory::default(),
-                    startup_time: StartLag::default(),
+                    autoscaler: Autoscaler::default(),
+                    startup_time: StartupTimeEstimator::default(),
                     pending_scale_ups: HashMap::new(),
                     last_recommended: HashMap::new(),
                     consecutive_failures: 0,
@@ -125,8 +125,8 @@ struct WorkflowScaler {
     uid: String,
     started_at: Instant,
     ledger: LedgerClient,
-    autoscaler: ScalingMemory,
-    startup_time: StartLag,
+    autoscaler: Autoscaler,
+    startup_time: StartupTimeEstimator,
     /// The time and the target count of each region's unfinished scale-up.
     pending_scale_ups: HashMap<String, (Instant, u32)>,
     /// The last recommended worker count of each region, for pools that are scaled externally.
@@ -160,10 +160,10 @@ impl WorkflowScaler {
     }
 
     /// Returns the cooldown after a read, from its latency and its error.
-    fn next_cooldown(&mut self, latency: Duration, error: Option<&Doubt>) -> Duration {
+    fn next_cooldown(&mut self, latency: Duration, error: Option<&BacklogError>) -> Duration {
         match error {
             // The primary may return at any moment, so retry quickly, with exponential backoff.
-            Some(Doubt::Unread(cause)) if *cause != STATEMENT_TIMED_OUT => {
+            Some(BacklogError::Unavailable(cause)) if *cause != STATEMENT_TIMED_OUT => {
                 let cooldown = MIN_COOLDOWN * 2u32.pow(self.consecutive_failures.min(4));
                 self.consecutive_failures = self.consecutive_failures.saturating_add(1);
                 cooldown
@@ -180,15 +180,15 @@ impl WorkflowScaler {
         (cached.uid().as_deref() == Some(&self.uid)).then_some(cached)
     }
 
-    async fn read(&mut self, workflow: &RightsWorkflow) -> Result<Reading, Doubt> {
+    async fn read(&mut self, workflow: &RightsWorkflow) -> Result<BacklogSample, BacklogError> {
         let store = self.references.ledger_store(workflow);
-        let store = store.ok_or(Doubt::Unread("the store does not exist"))?;
+        let store = store.ok_or(BacklogError::Unavailable("the store does not exist"))?;
         self.ledger.read(&self.controller_state, workflow, &store).await
     }
 
     /// Computes the desired worker counts, applies them, and updates the scaling cache.
-    async fn scale_pools(&mut self, workflow: &RightsWorkflow, sample: Result<Reading, Doubt>) {
-        let busy = sample.as_ref().map(|r| r.busy.clone());
+    async fn scale_pools(&mut self, workflow: &RightsWorkflow, sample: Result<BacklogSample, BacklogError>) {
+        let busy = sample.as_ref().map(|r| r.busy_workers.clone());
         let busy = busy.unwrap_or_default();
         let observed = pools::observe_pools(workflow, &self.deployments.state(), &busy);
         self.record_startup_times(&observed);
@@ -208,21 +208,21 @@ impl WorkflowScaler {
         });
         let inputs: Vec<_> = inputs.collect();
         let settings = ScalingSettings {
-            lag: self.startup_time.seconds(),
+            startup_time: self.startup_time.estimate_secs(),
             promptness: f64::from(workflow.spec.promptness_seconds),
-            connections: connections_per_worker(workflow),
+            connections_per_worker: connections_per_worker(workflow),
         };
         let now = self.started_at.elapsed().as_secs_f64();
         let ScalingDecision {
-            wishes: desired_counts,
-            outlook: forecast,
-            doubt: backlog_error,
+            desired: desired_counts,
+            forecast,
+            error: backlog_error,
         } = self.autoscaler.decide(now, sample, &inputs, settings);
         let mut state = Vec::new();
         for ((observed, adjusted), mut desired) in observed.iter().zip(adjusted).zip(desired_counts) {
-            let idle = matches!(desired.reason, Reason::Limits(Binding::Nothing));
+            let idle = matches!(desired.reason, ScalingReason::PoolLimit(ScalingDriver::Idle));
             if idle && adjusted.min > observed.pool.min {
-                desired.reason = Reason::Watches;
+                desired.reason = ScalingReason::WatchingBlockers;
             }
             self.last_recommended.insert(desired.region.clone(), desired.workers);
             let outcome = if recommend_only {
@@ -253,7 +253,7 @@ impl WorkflowScaler {
         &mut self,
         workflow: &RightsWorkflow,
         observed: &ObservedPool,
-        desired: &WantedWorkers,
+        desired: &DesiredWorkers,
         busy: &std::collections::BTreeSet<String>,
     ) -> ScaleOutcome {
         let take_over = workflow
@@ -289,7 +289,7 @@ impl WorkflowScaler {
             let pending = self.pending_scale_ups.get(&observed.pool.region).copied();
             let Some((at, workers)) = pending else { continue };
             if observed.pool.ready >= workers {
-                self.startup_time.saw(at.elapsed().as_secs_f64());
+                self.startup_time.record(at.elapsed().as_secs_f64());
             }
             if observed.pool.ready >= workers || observed.pool.workers != workers {
                 // A different replica count invalidates the measurement, unless the cache may not

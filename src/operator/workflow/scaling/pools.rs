@@ -11,7 +11,7 @@ use kube::ResourceExt;
 use domicile_api::RightsWorkflow;
 use domicile_api::names::OPERATOR_FIELD_MANAGER;
 use domicile_api::names::rights as names;
-use domicile_rules::scaling::Pool;
+use domicile_rules::scaling::PoolState;
 
 /// The placeholder for a field manager that Kubernetes did not record.
 const UNKNOWN_MANAGER: &str = "unnamed";
@@ -20,7 +20,7 @@ const UNKNOWN_MANAGER: &str = "unnamed";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObservedPool {
     /// The input for the scaling decision.
-    pub pool: Pool,
+    pub pool: PoolState,
     /// The name of the Deployment.
     pub deployment: String,
     /// The field manager of the replica count, if it is not the operator.
@@ -45,7 +45,7 @@ pub fn observe_pools(
         let status = cached.status.as_ref();
         let busy = busy.iter().filter(|pod| may_belong_to(pod, &deployment));
         Some(ObservedPool {
-            pool: Pool {
+            pool: PoolState {
                 region: pool.region.clone(),
                 min: to_u32(Some(pool.min)),
                 max: to_u32(Some(pool.max)),
@@ -66,8 +66,8 @@ pub fn observe_pools(
 /// if no step is due. It runs in each of `omission_regions`, or in the first pool if none of these
 /// regions has a pool. `None` means that no request is blocked.
 #[must_use]
-pub fn with_omission_watchers(observed: &[ObservedPool], omission_regions: Option<&BTreeSet<String>>) -> Vec<Pool> {
-    let mut pools: Vec<Pool> = observed.iter().map(|observed| observed.pool.clone()).collect();
+pub fn with_omission_watchers(observed: &[ObservedPool], omission_regions: Option<&BTreeSet<String>>) -> Vec<PoolState> {
+    let mut pools: Vec<PoolState> = observed.iter().map(|observed| observed.pool.clone()).collect();
     let Some(omission_regions) = omission_regions else {
         return pools;
     };
@@ -130,30 +130,30 @@ pub fn external_manager(deployment: &Deployment) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domicile_rules::scaling::{Reading, ScalingMemory, ScalingSettings};
+    use domicile_rules::scaling::{BacklogSample, Autoscaler, ScalingSettings};
 
     #[test]
     fn keeps_one_worker_while_omissions_block_requests() {
         let observed = ["east", "west"].map(|region| ObservedPool {
-            pool: Pool {
+            pool: PoolState {
                 region: region.to_owned(),
                 max: 4,
-                ..Pool::default()
+                ..PoolState::default()
             },
             deployment: region.to_owned(),
             external_manager: None,
         });
         let settings = ScalingSettings {
-            lag: 5.0,
+            startup_time: 5.0,
             promptness: 60.0,
-            connections: 1,
+            connections_per_worker: 1,
         };
         let workers = |omission_regions: Option<&[&str]>| -> Vec<u32> {
             let omission_regions = omission_regions.map(|regions| regions.iter().map(|r| (*r).to_owned()).collect());
             let pools = with_omission_watchers(&observed, omission_regions.as_ref());
             let decision =
-                ScalingMemory::default().decide(1.0, Ok(Reading::default()), &pools, settings);
-            decision.wishes.iter().map(|desired| desired.workers).collect()
+                Autoscaler::default().decide(1.0, Ok(BacklogSample::default()), &pools, settings);
+            decision.desired.iter().map(|desired| desired.workers).collect()
         };
         assert_eq!(workers(None), [0, 0]);
         assert_eq!(workers(Some(&["west"])), [0, 1]);

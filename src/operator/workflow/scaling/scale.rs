@@ -20,7 +20,7 @@ use crate::workflow::build::WORKER;
 use domicile_api::conditions::event_reasons;
 use domicile_api::names::OPERATOR_FIELD_MANAGER;
 use domicile_api::{RightsWorkflow, labels};
-use domicile_rules::scaling::WantedWorkers;
+use domicile_rules::scaling::DesiredWorkers;
 
 /// On scale-down, Kubernetes prefers to remove the pods with the lowest value in this annotation.
 const DELETION_COST_ANNOTATION: &str = "controller.kubernetes.io/pod-deletion-cost";
@@ -47,7 +47,7 @@ pub struct ScaleRequest<'a> {
     pub workflow: &'a RightsWorkflow,
     /// The pool's state on which the decision was based.
     pub observed: &'a ObservedPool,
-    pub desired: &'a WantedWorkers,
+    pub desired: &'a DesiredWorkers,
     /// The names of the workers that have claimed steps.
     pub busy: &'a BTreeSet<String>,
     /// Whether an administrator has asked the operator to take the replica count over from another

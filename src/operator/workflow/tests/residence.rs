@@ -146,7 +146,7 @@ proptest! {
 }
 
 fn check_residency(cluster: &FakeCluster) -> Result<(), TestCaseError> {
-    let permissions = Permissions::resolve(
+    let permissions = ResidencyPermissions::resolve(
         cluster.observed.policy.as_ref().unwrap(),
         cluster.observed.regions.iter().map(AsRef::as_ref),
     );
@@ -160,7 +160,7 @@ fn check_residency(cluster: &FakeCluster) -> Result<(), TestCaseError> {
         };
         let node = cluster.observed.nodes.iter().find(|n| n.name == node_name).unwrap();
         let regions = cluster.observed.regions.iter().map(AsRef::as_ref);
-        let Whereabouts::In(region) = locate(node, regions) else {
+        let RegionMatch::Unique(region) = locate_node(node, regions) else {
             return Err(TestCaseError::fail("the node is in no region"));
         };
         prop_assert!(

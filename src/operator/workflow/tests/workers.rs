@@ -7,26 +7,26 @@ use crate::workflow::scaling::known_workflows::{
     ScalingReport, PoolScalingState, WorkflowScalingState,
 };
 use crate::workflow::scaling::scale::ScaleOutcome;
-use domicile_rules::scaling::{Binding, Doubt, Late, Outlook, Pool, Reason, WantedWorkers};
+use domicile_rules::scaling::{ScalingDriver, BacklogError, LateSteps, DeadlineForecast, PoolState, ScalingReason, DesiredWorkers};
 
 fn scaling_report(workers: u32, outcome: ScaleOutcome) -> ScalingReport {
     let pool = PoolScalingState {
-        observed: Pool {
+        observed: PoolState {
             region: "us-west".into(),
-            ..Pool::default()
+            ..PoolState::default()
         },
-        desired: WantedWorkers {
+        desired: DesiredWorkers {
             region: "us-west".into(),
             workers,
             needed: Some(workers),
-            reason: Reason::Work(Binding::Nothing),
+            reason: ScalingReason::Backlog(ScalingDriver::Idle),
         },
         outcome,
     };
     ScalingReport {
         state: WorkflowScalingState {
             pools: vec![pool],
-            forecast: Some(Outlook::default()),
+            forecast: Some(DeadlineForecast::default()),
             backlog_error: None,
         },
         reasons: HashMap::from([("us-west".to_owned(), "since".to_owned())]),
@@ -97,14 +97,14 @@ fn reports_external_scaling_until_operator_takes_over() {
 #[test]
 fn reports_projected_late_requests_with_remedy() {
     let mut cluster = settled_cluster();
-    let late = |steps, more_until| Outlook {
-        late: Late {
-            steps,
-            more_until,
-            ..Late::default()
+    let late = |steps, more_until| DeadlineForecast {
+        late: LateSteps {
+            projected: steps,
+            scale_up_by: more_until,
+            ..LateSteps::default()
         },
         target: Some("accounts".into()),
-        ..Outlook::default()
+        ..DeadlineForecast::default()
     };
     set_scaling_report(&mut cluster, |t| {
         t.state.forecast = Some(late(30, Some(1_800_000_000.0)));
@@ -133,8 +133,8 @@ fn reports_projected_late_requests_with_remedy() {
     assert_eq!(backlog.unwrap().projected_late, 4);
     // More workers do not help if the target is failing.
     set_scaling_report(&mut cluster, |t| {
-        t.state.forecast = Some(Outlook {
-            held_up: true,
+        t.state.forecast = Some(DeadlineForecast {
+            target_failing: true,
             ..late(3, None)
         });
     });
@@ -170,7 +170,7 @@ fn takes_over_one_region_while_another_stays_external() {
 fn reports_connection_shortage_with_remedy() {
     let mut cluster = settled_cluster();
     set_scaling_report(&mut cluster, |t| {
-        t.state.pools[0].desired.reason = Reason::Connections(Binding::Nothing);
+        t.state.pools[0].desired.reason = ScalingReason::ConnectionLimit(ScalingDriver::Idle);
     });
     let (status, reason, message) = cluster.condition(conditions::SCALED);
     assert_eq!((&*status, &*reason), ("False", reasons::NO_CONNECTIONS));
@@ -192,7 +192,7 @@ fn keeps_desired_count_without_scaling_decision() {
 fn reports_unknown_demand_although_ledger_is_reachable() {
     let mut cluster = settled_cluster();
     set_scaling_report(&mut cluster, |t| {
-        t.state.backlog_error = Some(Doubt::Stale);
+        t.state.backlog_error = Some(BacklogError::Stale);
         t.state.forecast = None;
     });
     let (status, reason, _) = cluster.condition(conditions::BACKLOG_KNOWN);

@@ -22,7 +22,7 @@ use domicile_api::names::rights as names;
 use domicile_api::region::{NodeCriteria, RegionSpec};
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, labels};
 use domicile_rules::residency::NodeFacts;
-use domicile_rules::residency::violations::reaching;
+use domicile_rules::residency::violations::matching_nodes;
 
 fn settings() -> Settings {
     Settings {
@@ -545,6 +545,6 @@ impl FakeCluster {
 
 /// Returns whether a node satisfies the pod's required node affinity.
 fn matches_affinity(pod: &Pod, node: &NodeFacts) -> bool {
-    let matching = reaching(&selectors::required_node_affinity(pod), std::slice::from_ref(node));
+    let matching = matching_nodes(&selectors::required_node_affinity(pod), std::slice::from_ref(node));
     !matching.unwrap().is_empty()
 }

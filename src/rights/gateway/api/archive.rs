@@ -19,8 +19,8 @@ use crate::gateway::problem::{Problem, ProblemKind};
 use crate::gateway::sending::send;
 use crate::log_fields::call_is_about;
 use domicile_ledger::RequestAction;
-use domicile_ledger::model::{Kind as Asked, RequestState as Stand};
-use domicile_rules::deadlines::received_on;
+use domicile_ledger::model::{PrivacyRequestKind as Asked, RequestState as Stand};
+use domicile_rules::deadlines::receipt_date;
 
 /// Maximum number of concurrent archive downloads per gateway. Each takes a blocking thread and a
 /// few MiB of memory.
@@ -108,7 +108,7 @@ pub async fn fetch(
     let contents = Contents {
         request: id,
         received_at: view.received_at,
-        received_on: received_on(&view.regimes, view.kind, view.received_at),
+        received_on: receipt_date(&view.regimes, view.kind, view.received_at),
         ready_at: archive.ready_at,
         parts: archive.parts,
         omitted: view.export_omissions(),

@@ -187,7 +187,7 @@ pub async fn close(
     let id = id_of(&id)?;
     let view = read(&gateway, id).await?;
     call_is_about(id);
-    let outcome = if !view.kind.is_by_hand() {
+    let outcome = if !view.kind.is_manual() {
         Limits::none(&request)?;
         None
     } else if request.body().is_end_stream() {

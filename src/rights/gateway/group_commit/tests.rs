@@ -9,12 +9,12 @@ use jiff::Timestamp;
 use uuid::Uuid;
 
 use domicile_api::rights_workflow::Regime;
-use domicile_ledger::model::{Channel, Kind};
+use domicile_ledger::model::{Channel, PrivacyRequestKind};
 
 fn sealed(n: u128) -> EncryptedSubmission {
     EncryptedSubmission {
         id: Uuid::from_u128(n),
-        kind: Kind::Deletion,
+        kind: PrivacyRequestKind::Deletion,
         regimes: vec![Regime::EuGdpr],
         channel: Channel::Api,
         received_at: Timestamp::UNIX_EPOCH,

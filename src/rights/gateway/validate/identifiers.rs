@@ -14,7 +14,7 @@ use super::Sent;
 use crate::gateway::problem::{Fault, ProblemKind};
 use crate::gateway::strict_json::{Fields, type_of};
 use domicile_connectors::bounded;
-use domicile_ledger::model::{Identifiers, Kind};
+use domicile_ledger::model::{Identifiers, PrivacyRequestKind};
 use domicile_ledger::spelling::trim;
 use domicile_ledger::workflow_file::Workflow;
 
@@ -51,7 +51,7 @@ pub enum OneValue {
 pub fn identifiers(
     fields: &mut Fields,
     workflow: &Workflow,
-    (kind, sent): (Option<Kind>, Sent),
+    (kind, sent): (Option<PrivacyRequestKind>, Sent),
     faults: &mut Vec<Fault>,
 ) -> Option<Identifiers> {
     let at = fields.pointer("identifiers");
@@ -104,7 +104,7 @@ pub fn identifiers(
             detail,
         ));
     }
-    let asked = !kind.is_some_and(Kind::is_by_hand);
+    let asked = !kind.is_some_and(PrivacyRequestKind::is_manual);
     if asked && sent != Sent::Incomplete && faults.len() == before {
         lacking(workflow, &all, &at, faults);
     }

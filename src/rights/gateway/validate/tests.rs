@@ -265,7 +265,7 @@ proptest! {
         match of(body) {
             Err(faults) => prop_assert!(!faults.is_empty()),
             Ok(filing) => {
-                prop_assert_eq!(filing.kind, Kind::Deletion);
+                prop_assert_eq!(filing.kind, PrivacyRequestKind::Deletion);
                 prop_assert!(!filing.regimes.is_empty());
                 for target in &workflow().targets {
                     for name in target.system.required() {

@@ -5,50 +5,50 @@
 
 use super::super::calendar::CALIFORNIA_BUSINESS;
 use super::super::rules::{
-    Apart, Clock, Deletion, Extension, Kind, Proof, Rules, Scope, Unit, Verification,
+    KindOverride, TimeLimit, DeletionRule, ExtensionLimit, PrivacyRequestKind, VerificationRule, RegimeRules, DeletionScope, PeriodUnit, Verification,
 };
-use super::{EVERY, after_receipt, days, from_receipt, one_zone};
+use super::{ALL_KINDS, after_receipt, days, from_receipt, single_zone};
 use domicile_api::rights_workflow::Regime;
 
-pub static US_CA_CCPA: Rules = Rules {
+pub static US_CA_CCPA: RegimeRules = RegimeRules {
     regime: Regime::UsCaCcpa,
     id: "us-ca-ccpa",
-    place: "California",
+    jurisdiction: "California",
     title: "California Consumer Privacy Act",
-    grants: EVERY,
-    answer: Clock {
-        period: from_receipt(45, Unit::CalendarDays),
+    grants: ALL_KINDS,
+    response: TimeLimit {
+        period: from_receipt(45, PeriodUnit::CalendarDays),
         citation: "Civ. Code 1798.130(a)(2)(A); 11 CCR 7021(b)",
     },
-    extension: Some(Extension {
-        in_all: from_receipt(90, Unit::CalendarDays),
+    extension: Some(ExtensionLimit {
+        total: from_receipt(90, PeriodUnit::CalendarDays),
         citation: "Civ. Code 1798.130(a)(2)(A); 11 CCR 7021(b)",
     }),
-    apart: &[Apart {
-        kinds: &[Kind::OptOut],
-        answer: Clock {
-            period: after_receipt(15, Unit::BusinessDays(&CALIFORNIA_BUSINESS)),
+    overrides: &[KindOverride {
+        kinds: &[PrivacyRequestKind::OptOut],
+        response: TimeLimit {
+            period: after_receipt(15, PeriodUnit::BusinessDays(&CALIFORNIA_BUSINESS)),
             citation: "11 CCR 7026(f), 7027(g)",
         },
         extension: None,
     }],
-    acknowledge: Some(Clock {
-        period: after_receipt(10, Unit::BusinessDays(&CALIFORNIA_BUSINESS)),
+    acknowledgment: Some(TimeLimit {
+        period: after_receipt(10, PeriodUnit::BusinessDays(&CALIFORNIA_BUSINESS)),
         citation: "11 CCR 7021(a)",
     }),
-    proof: Proof {
+    verification: VerificationRule {
         requests: Verification::Allowed,
         opt_out: Verification::Never,
         citation: "11 CCR 7060(b), 7062; verification does not pause the response period: 7021(b)",
     },
-    deletion: Deletion {
-        scope: Scope::FromThePerson,
+    deletion: DeletionRule {
+        scope: DeletionScope::CollectedFromSubject,
         citation: "Civ. Code 1798.105(a); 11 CCR 7022(b)",
     },
-    zones: one_zone("America/Los_Angeles"),
-    counting: "11 CCR 7021(b): the 45 days begin on the day of receipt. For other periods, Civ. Code 10 and Gov. Code 6800 exclude the \
+    zones: single_zone("America/Los_Angeles"),
+    counting_rule: "11 CCR 7021(b): the 45 days begin on the day of receipt. For other periods, Civ. Code 10 and Gov. Code 6800 exclude the \
          first day",
-    uncertain: Some(
+    caveats: Some(
         "Under 11 CCR 7021(b), the period \"will begin on the day that the business receives the request\", but Civ. Code 10 excludes the \
          first day of a period. It is unsettled whether the day of receipt counts. Domicile counts it, which makes the deadline one day \
          earlier. The CCPA regulations do not define business days. Domicile excludes a holiday only if it is both a federal and a \
@@ -58,29 +58,29 @@ pub static US_CA_CCPA: Rules = Rules {
     ),
 };
 
-pub static US_CA_DELETE_ACT: Rules = Rules {
+pub static US_CA_DELETE_ACT: RegimeRules = RegimeRules {
     regime: Regime::UsCaDeleteAct,
     id: "us-ca-delete-act",
-    place: "California (data brokers)",
+    jurisdiction: "California (data brokers)",
     title: "California Delete Act (data brokers, DROP)",
-    grants: &[Kind::Deletion, Kind::OptOut],
-    answer: days(30, "Civ. Code 1798.99.86(c), as amended by AB 883 of 2026"),
+    grants: &[PrivacyRequestKind::Deletion, PrivacyRequestKind::OptOut],
+    response: days(30, "Civ. Code 1798.99.86(c), as amended by AB 883 of 2026"),
     extension: None,
-    apart: &[],
-    acknowledge: None,
-    proof: Proof {
+    overrides: &[],
+    acknowledgment: None,
+    verification: VerificationRule {
         requests: Verification::Never,
         opt_out: Verification::Never,
         citation: "Civ. Code 1798.99.86(b), (c): the agency verifies requests, and a request that cannot be verified is treated as an \
              opt-out",
     },
-    deletion: Deletion {
-        scope: Scope::AboutThePersonForGood,
+    deletion: DeletionRule {
+        scope: DeletionScope::AllAboutSubjectOngoing,
         citation: "Civ. Code 1798.99.86(c), (d)",
     },
-    zones: one_zone("America/Los_Angeles"),
-    counting: "Gov. Code 6800: the first day is excluded, the last included",
-    uncertain: Some(
+    zones: single_zone("America/Los_Angeles"),
+    counting_rule: "Gov. Code 6800: the first day is excluded, the last included",
+    caveats: Some(
         "The law allows 45 days until the end of 2026 and 30 days from 2027. Domicile already applies 30 days. The description of the \
          amendment, Assembly Bill 883 (Stats. 2026, ch. 507), is based on an announcement by the California Privacy Protection Agency. \
          Domicile treats the download from the Delete Request and Opt-out Platform (DROP) as the receipt of a request. Domicile does not \

@@ -2,130 +2,130 @@
 //! base decisions on these pages.
 
 use super::super::calendar::{FirstDay, US_FEDERAL};
-use super::super::rules::{Clock, Extension, Rules, Scope, Verification};
+use super::super::rules::{TimeLimit, ExtensionLimit, RegimeRules, DeletionScope, Verification};
 use super::examples::{EXAMPLES, Example};
 use super::*;
 
-const DEADLINES: &str = include_str!("../../../../docs/deadlines.md");
-const LAWS: &str = include_str!("../../../../docs/privacy-laws.md");
+const DEADLINES_PAGE: &str = include_str!("../../../../docs/deadlines.md");
+const LAWS_PAGE: &str = include_str!("../../../../docs/privacy-laws.md");
 
-fn table(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
+fn markdown_table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let line = |cells: &[String]| format!("| {} |\n", cells.join(" | "));
-    let head: Vec<String> = head.iter().map(|&h| h.to_owned()).collect();
-    let mut table = line(&head);
-    table += &format!("|{}\n", "---|".repeat(head.len()));
+    let header: Vec<String> = header.iter().map(|&h| h.to_owned()).collect();
+    let mut table = line(&header);
+    table += &format!("|{}\n", "---|".repeat(header.len()));
     for row in rows {
-        assert_eq!(row.len(), head.len());
+        assert_eq!(row.len(), header.len());
         table += &line(&row);
     }
     table
 }
 
 /// Returns either the US states or all other regimes, sorted by jurisdiction.
-fn by_place(states: bool) -> Vec<&'static Rules> {
-    let chosen = ALL.iter().filter(|r| r.id.starts_with("us-") == states);
-    let mut all: Vec<&Rules> = chosen.copied().collect();
-    all.sort_by_key(|r| r.place);
+fn regimes_by_jurisdiction(us_states: bool) -> Vec<&'static RegimeRules> {
+    let chosen = ALL_REGIMES.iter().filter(|r| r.id.starts_with("us-") == us_states);
+    let mut all: Vec<&RegimeRules> = chosen.copied().collect();
+    all.sort_by_key(|r| r.jurisdiction);
     all
 }
 
-fn kinds(kinds: &[Kind]) -> String {
+fn format_kinds(kinds: &[PrivacyRequestKind]) -> String {
     let kinds: Vec<_> = kinds.iter().map(ToString::to_string).collect();
     kinds.join(", ")
 }
 
-fn in_all(extension: Option<Extension>) -> String {
-    extension.map_or("no extension".to_owned(), |e| e.in_all.to_string())
+fn format_extension(extension: Option<ExtensionLimit>) -> String {
+    extension.map_or("no extension".to_owned(), |e| e.total.to_string())
 }
 
 /// Formats the per-kind overrides and the acknowledgment deadline.
-fn otherwise(r: &Rules) -> String {
-    let apart = r.apart.iter().map(|a| {
+fn format_other_deadlines(r: &RegimeRules) -> String {
+    let overrides = r.overrides.iter().map(|a| {
         let extended = a
             .extension
-            .map(|e| format!(" ({} with extension)", e.in_all));
-        let answer = a.answer.period;
+            .map(|e| format!(" ({} with extension)", e.total));
+        let response = a.response.period;
         format!(
-            "{}: {answer}{}",
-            kinds(a.kinds),
+            "{}: {response}{}",
+            format_kinds(a.kinds),
             extended.unwrap_or_default()
         )
     });
     let acknowledge = r
-        .acknowledge
+        .acknowledgment
         .map(|a| format!("acknowledgment: {}", a.period));
-    apart.chain(acknowledge).collect::<Vec<_>>().join("; ")
+    overrides.chain(acknowledge).collect::<Vec<_>>().join("; ")
 }
 
-fn clocks_of(states: bool) -> String {
-    let rows = by_place(states).into_iter().map(|r| {
+fn deadlines_table(us_states: bool) -> String {
+    let rows = regimes_by_jurisdiction(us_states).into_iter().map(|r| {
         vec![
-            r.place.to_owned(),
+            r.jurisdiction.to_owned(),
             format!("`{}`", r.id),
-            r.answer.period.to_string(),
-            in_all(r.extension),
-            otherwise(r),
+            r.response.period.to_string(),
+            format_extension(r.extension),
+            format_other_deadlines(r),
         ]
     });
-    let head = [
+    let header = [
         "Jurisdiction",
         "Regime",
         "Response deadline",
         "Total with extension",
         "Other deadlines",
     ];
-    table(&head, rows)
+    markdown_table(&header, rows)
 }
 
 #[test]
-fn the_clocks() {
+fn deadlines_page_matches_regime_data() {
     // Include the surrounding text, so that an extra or missing row fails the test.
     let expected = format!(
         "\n### United States\n\n{}\n### Other jurisdictions\n\n{}\n",
-        clocks_of(true),
-        clocks_of(false)
+        deadlines_table(true),
+        deadlines_table(false)
     );
     assert!(
-        DEADLINES.contains(&expected),
+        DEADLINES_PAGE.contains(&expected),
         "docs/deadlines.md should have this:\n{expected}"
     );
 }
 
-fn clock_rows(
-    what: &str,
-    answer: Clock,
-    extension: Option<Extension>,
+fn time_limit_rows(
+    kinds: &str,
+    response: TimeLimit,
+    extension: Option<ExtensionLimit>,
 ) -> impl Iterator<Item = Vec<String>> {
-    let answer = vec![
-        format!("Response deadline ({what})"),
-        answer.period.to_string(),
-        answer.citation.to_owned(),
+    let response = vec![
+        format!("Response deadline ({kinds})"),
+        response.period.to_string(),
+        response.citation.to_owned(),
     ];
     let extension = extension.map(|e| {
         vec![
             "Total with extension".to_owned(),
-            e.in_all.to_string(),
+            e.total.to_string(),
             e.citation.to_owned(),
         ]
     });
-    [answer].into_iter().chain(extension)
+    [response].into_iter().chain(extension)
 }
 
-fn proof(r: &Rules) -> String {
-    let may = |v| match v {
+fn format_verification(r: &RegimeRules) -> String {
+    let describe = |v| match v {
         Verification::Never => "not permitted",
-        Verification::OnDoubt => "permitted in case of reasonable doubt",
+        Verification::OnReasonableDoubt => "permitted in case of reasonable doubt",
         Verification::Allowed => "permitted",
     };
-    let (requests, opt_out) = (may(r.proof.requests), may(r.proof.opt_out));
-    if requests == opt_out || !r.grants.contains(&Kind::OptOut) {
+    let (requests, opt_out) = (describe(r.verification.requests), describe(r.verification.opt_out));
+    if requests == opt_out || !r.grants.contains(&PrivacyRequestKind::OptOut) {
         requests.to_owned()
     } else {
         format!("{requests}; for opt-outs, {opt_out}")
     }
 }
 
-fn example(e: &Example) -> String {
+fn format_example(e: &Example) -> String {
     let plain = |local: &str| {
         let text = local.replacen('T', " ", 1);
         text.replace('[', " (").replace(']', ")")
@@ -143,37 +143,37 @@ fn example(e: &Example) -> String {
         e.kind,
         plain(e.received),
         acknowledge.unwrap_or_default(),
-        day(e.answer),
+        day(e.response),
         extended.unwrap_or_default(),
-        e.why
+        e.explanation
     )
 }
 
-fn section(r: &Rules) -> String {
-    let is_apart = |kind: &Kind| r.apart.iter().any(|a| a.kinds.contains(kind));
-    let rest = r.grants.iter().copied().filter(|k| !is_apart(k));
-    let rest: Vec<Kind> = rest.collect();
-    let mut rows: Vec<_> = clock_rows(&kinds(&rest), r.answer, r.extension).collect();
-    for apart in r.apart {
-        rows.extend(clock_rows(
-            &kinds(apart.kinds),
-            apart.answer,
-            apart.extension,
+fn format_section(r: &RegimeRules) -> String {
+    let has_override = |kind: &PrivacyRequestKind| r.overrides.iter().any(|a| a.kinds.contains(kind));
+    let default_kinds = r.grants.iter().copied().filter(|k| !has_override(k));
+    let default_kinds: Vec<PrivacyRequestKind> = default_kinds.collect();
+    let mut rows: Vec<_> = time_limit_rows(&format_kinds(&default_kinds), r.response, r.extension).collect();
+    for kind_override in r.overrides {
+        rows.extend(time_limit_rows(
+            &format_kinds(kind_override.kinds),
+            kind_override.response,
+            kind_override.extension,
         ));
     }
-    let row = |what: &str, is: String, by: &str| vec![what.to_owned(), is, by.to_owned()];
-    if let Some(a) = r.acknowledge {
+    let row = |item: &str, rule: String, source: &str| vec![item.to_owned(), rule, source.to_owned()];
+    if let Some(a) = r.acknowledgment {
         rows.push(row(
             "Acknowledgment deadline",
             a.period.to_string(),
             a.citation,
         ));
     }
-    let first = match r.answer.period.first {
+    let first = match r.response.period.first_day {
         FirstDay::Receipt => "the day of receipt",
         FirstDay::AfterReceipt => "the day after receipt",
     };
-    rows.push(row("First day of the period", first.to_owned(), r.counting));
+    rows.push(row("First day of the period", first.to_owned(), r.counting_rule));
     let (west, east) = (r.zones.received_in, r.zones.ends_in);
     let zones = if west == east {
         west.to_owned()
@@ -181,40 +181,40 @@ fn section(r: &Rules) -> String {
         format!("{west} for the date of receipt, {east} for the end of the last day")
     };
     rows.push(row("Time zone", zones, ""));
-    rows.push(row("Identity verification", proof(r), r.proof.citation));
-    let reaches = match r.deletion.scope {
-        Scope::FromThePerson => "personal data collected from the data subject",
-        Scope::AboutThePerson => "all personal data held about the data subject",
-        Scope::AboutThePersonForGood => {
+    rows.push(row("Identity verification", format_verification(r), r.verification.citation));
+    let scope = match r.deletion.scope {
+        DeletionScope::CollectedFromSubject => "personal data collected from the data subject",
+        DeletionScope::AllAboutSubject => "all personal data held about the data subject",
+        DeletionScope::AllAboutSubjectOngoing => {
             "all personal data held about the data subject, including inferences and data that is acquired again later"
         }
     };
     rows.push(row(
         "Scope of deletion",
-        reaches.to_owned(),
+        scope.to_owned(),
         r.deletion.citation,
     ));
-    let table = table(&["Item", "Rule", "Source"], rows);
+    let table = markdown_table(&["Item", "Rule", "Source"], rows);
     let examples: String = EXAMPLES
         .iter()
         .filter(|e| e.regime == r.regime)
-        .map(example)
+        .map(format_example)
         .collect();
-    let uncertain = r.uncertain.map(|u| format!("\n**Caveats:** {u}\n"));
+    let caveats = r.caveats.map(|u| format!("\n**Caveats:** {u}\n"));
     format!(
         "### {}\n\n{}. Regime: `{}`.\n\n{table}\n{examples}{}",
-        r.place,
+        r.jurisdiction,
         r.title,
         r.id,
-        uncertain.unwrap_or_default()
+        caveats.unwrap_or_default()
     )
 }
 
 /// From the first law on, the page must consist of exactly these sections.
 #[test]
-fn what_each_rests_on() {
-    let sections = |states| {
-        let all: Vec<_> = by_place(states).into_iter().map(section).collect();
+fn privacy_laws_page_matches_regime_data() {
+    let sections = |us_states| {
+        let all: Vec<_> = regimes_by_jurisdiction(us_states).into_iter().map(format_section).collect();
         all.join("\n")
     };
     let expected = format!(
@@ -222,19 +222,19 @@ fn what_each_rests_on() {
         sections(true),
         sections(false)
     );
-    let begin = LAWS.find("## United States").unwrap_or(LAWS.len());
+    let start = LAWS_PAGE.find("## United States").unwrap_or(LAWS_PAGE.len());
     assert!(
-        LAWS[begin..] == expected,
+        LAWS_PAGE[start..] == expected,
         "docs/privacy-laws.md should go on like this:\n\n{expected}"
     );
 }
 
 #[test]
-fn holidays_and_the_warning() {
+fn pages_list_holidays_and_legal_disclaimer() {
     for holiday in US_FEDERAL.days {
-        assert!(DEADLINES.contains(holiday.name), "{}", holiday.name);
+        assert!(DEADLINES_PAGE.contains(holiday.name), "{}", holiday.name);
     }
-    for page in [DEADLINES, LAWS] {
+    for page in [DEADLINES_PAGE, LAWS_PAGE] {
         assert!(page.contains("not legal advice"));
     }
 }

@@ -17,120 +17,120 @@ fn record(number: u64, previous: Option<&str>) -> DrillRecord {
 }
 
 /// Builds one report per seed, numbered from `first` and signed with that seed's key.
-fn chain(first: u64, seeds: &[u8]) -> ReportFile {
+fn report_chain(first: u64, seeds: &[u8]) -> ReportFile {
     let (mut reports, mut keys, mut previous) = (Vec::new(), BTreeMap::new(), None);
     if first > 1 {
         previous = Some("d".repeat(64));
     }
     for (number, seed) in (first..).zip(seeds) {
-        let key = SigningKey::of_seed(*seed);
+        let key = SigningKey::from_seed(*seed);
         let envelope = key
             .sign_as(PAYLOAD_TYPE, &record(number, previous.as_deref()))
             .unwrap();
         previous = Some(envelope.payload_digest(PAYLOAD_TYPE).unwrap());
-        keys.insert(key.public().id(), key.public());
+        keys.insert(key.public_key().id(), key.public_key());
         reports.push(envelope);
     }
     ReportFile::new(reports, &keys)
 }
 
-fn refused(file: &ReportFile, known: &KnownElsewhere) -> String {
-    verify(file, known).unwrap_err().to_string()
+fn verify_error(file: &ReportFile, anchors: &TrustAnchors) -> String {
+    verify_reports(file, anchors).unwrap_err().to_string()
 }
 
-fn knowing(seeds: &[u8]) -> KnownElsewhere {
-    let id = |seed: &u8| SigningKey::of_seed(*seed).public().id();
-    KnownElsewhere {
+fn trusting_keys(seeds: &[u8]) -> TrustAnchors {
+    let id = |seed: &u8| SigningKey::from_seed(*seed).public_key().id();
+    TrustAnchors {
         keys: seeds.iter().map(id).collect(),
-        ..KnownElsewhere::default()
+        ..TrustAnchors::default()
     }
 }
 
 #[test]
-fn reports_that_follow_each_other_hold() {
+fn verifies_consecutive_reports() {
     for first in [1, 7] {
-        let file = chain(first, &[1, 1, 1]);
-        let checked = verify(&file, &KnownElsewhere::default()).unwrap();
-        let numbers: Vec<u64> = checked.iter().map(|c| c.record.number).collect();
+        let file = report_chain(first, &[1, 1, 1]);
+        let verified = verify_reports(&file, &TrustAnchors::default()).unwrap();
+        let numbers: Vec<u64> = verified.iter().map(|c| c.record.number).collect();
         assert_eq!(numbers, [first, first + 1, first + 2]);
-        let known = KnownElsewhere {
-            head: Some(checked[2].digest.clone()),
-            since: Some(checked[0].digest.clone()),
-            ..knowing(&[1])
+        let anchors = TrustAnchors {
+            head: Some(verified[2].digest.clone()),
+            since: Some(verified[0].digest.clone()),
+            ..trusting_keys(&[1])
         };
-        assert_eq!(verify(&file, &known).unwrap(), checked);
+        assert_eq!(verify_reports(&file, &anchors).unwrap(), verified);
     }
 }
 
 #[test]
-fn what_is_missing_or_was_changed_is_said() {
-    let whole = chain(1, &[1, 1, 1]);
-    let none = KnownElsewhere::default();
+fn detects_missing_or_modified_reports() {
+    let intact = report_chain(1, &[1, 1, 1]);
+    let no_anchors = TrustAnchors::default();
 
-    let mut hole = whole.clone();
-    hole.reports.remove(1);
+    let mut with_gap = intact.clone();
+    with_gap.reports.remove(1);
     assert!(
-        refused(&hole, &none)
+        verify_error(&with_gap, &no_anchors)
             .contains("entry 2 of the file (declared sequence number: 3): expected report 2"),
         "{}",
-        refused(&hole, &none)
+        verify_error(&with_gap, &no_anchors)
     );
 
     // The last report comes from another chain with the same numbers, as if the second report had
     // been rewritten.
-    let mut other = whole.clone();
-    let foreign = SigningKey::of_seed(1)
+    let mut forked = intact.clone();
+    let foreign = SigningKey::from_seed(1)
         .sign_as(PAYLOAD_TYPE, &record(3, Some(&"e".repeat(64))))
         .unwrap();
-    other.reports[2] = foreign;
+    forked.reports[2] = foreign;
     assert!(
-        refused(&other, &none)
+        verify_error(&forked, &no_anchors)
             .contains("records for its predecessor does not match the previous report")
     );
 
-    let mut cut = whole.clone();
-    let head = verify(&whole, &none).unwrap()[2].digest.clone();
-    cut.reports.pop();
-    let known = KnownElsewhere {
+    let mut truncated = intact.clone();
+    let head = verify_reports(&intact, &no_anchors).unwrap()[2].digest.clone();
+    truncated.reports.pop();
+    let anchors = TrustAnchors {
         head: Some(head),
-        ..none.clone()
+        ..no_anchors.clone()
     };
-    assert!(refused(&cut, &known).contains("missing at the end"));
+    assert!(verify_error(&truncated, &anchors).contains("missing at the end"));
 
-    let mut changed = whole;
+    let mut changed = intact;
     let payload = changed.reports[0].payload.clone();
     changed.reports[0].payload = payload.replacen("ey", "eX", 1);
-    assert!(refused(&changed, &none).contains("entry 1"));
-    assert!(refused(&changed, &none).contains("the signature does not match"));
+    assert!(verify_error(&changed, &no_anchors).contains("entry 1"));
+    assert!(verify_error(&changed, &no_anchors).contains("the signature does not match"));
 }
 
 #[test]
-fn another_key_is_believed_only_by_who_knows_it() {
-    let file = chain(1, &[1, 2]);
-    let said = refused(&file, &KnownElsewhere::default());
-    assert!(said.contains("the operator's key was replaced"), "{said}");
-    assert!(refused(&file, &knowing(&[1])).contains("not one of the keys passed with --key"));
+fn accepts_key_change_only_if_both_keys_are_trusted() {
+    let file = report_chain(1, &[1, 2]);
+    let message = verify_error(&file, &TrustAnchors::default());
+    assert!(message.contains("the operator's key was replaced"), "{message}");
+    assert!(verify_error(&file, &trusting_keys(&[1])).contains("not one of the keys passed with --key"));
     assert!(
-        refused(&chain(1, &[1]), &knowing(&[2])).contains("not one of the keys passed with --key")
+        verify_error(&report_chain(1, &[1]), &trusting_keys(&[2])).contains("not one of the keys passed with --key")
     );
-    assert_eq!(verify(&file, &knowing(&[1, 2])).unwrap().len(), 2);
+    assert_eq!(verify_reports(&file, &trusting_keys(&[1, 2])).unwrap().len(), 2);
 }
 
 #[test]
-fn an_attestation_is_no_report_and_a_report_no_attestation() {
-    let mut file = chain(1, &[1]);
-    assert!(file.reports[0].read().is_err());
+fn rejects_other_payload_types() {
+    let mut file = report_chain(1, &[1]);
+    assert!(file.reports[0].read_unverified().is_err());
     // Signed with the same key, but with another payload type.
-    file.reports[0] = SigningKey::of_seed(1)
+    file.reports[0] = SigningKey::from_seed(1)
         .sign_as("application/other", &record(1, None))
         .unwrap();
-    assert!(refused(&file, &KnownElsewhere::default()).contains("payloadType"));
+    assert!(verify_error(&file, &TrustAnchors::default()).contains("payloadType"));
     file.reports[0].payload_type = PAYLOAD_TYPE.to_owned();
-    assert!(refused(&file, &KnownElsewhere::default()).contains("the signature does not match"));
+    assert!(verify_error(&file, &TrustAnchors::default()).contains("the signature does not match"));
 }
 
 #[test]
-fn ten_minutes_take_a_few_kilobytes_and_come_back_as_they_were() {
+fn ten_minute_report_is_small_and_round_trips() {
     let second = Second {
         acknowledged: 2000,
         slowest_millis: 120,

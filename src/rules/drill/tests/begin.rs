@@ -3,9 +3,9 @@
 use domicile_api::failover_drill::{DayRange, DrillFault, FaultKind};
 
 use super::*;
-use crate::drill::{Surroundings, to_begin};
+use crate::drill::{StartContext, start_blockers};
 
-const QUIET: Surroundings<'_> = Surroundings {
+const IDLE_CONTEXT: StartContext<'_> = StartContext {
     workflows: &[],
     except: &[],
     fault: &DrillFault {
@@ -15,37 +15,37 @@ const QUIET: Surroundings<'_> = Surroundings {
         region: None,
     },
     run: None,
-    left_over: &[],
-    test_restore: false,
+    leftover_runs: &[],
+    restore_test_running: false,
 };
 
-fn missing(store: &PrivacyDataStore) -> Vec<String> {
-    to_begin(store, &QUIET, at(NOW))
+fn blockers(store: &PrivacyDataStore) -> Vec<String> {
+    start_blockers(store, &IDLE_CONTEXT, at(NOW))
 }
 
 #[test]
-fn a_store_that_is_whole_may_be_broken() {
+fn healthy_store_has_no_blockers() {
     let idle = workflow("consumers", "consumers", &json!({ "open": 0 }));
     let busy = json!({ "open": 7, "nearestDeadline": "2026-12-03T03:04:00Z" });
     let busy = workflow("people", "consumers", &busy);
-    let around = Surroundings {
+    let context = StartContext {
         workflows: &[idle, busy],
-        ..QUIET
+        ..IDLE_CONTEXT
     };
-    assert_eq!(to_begin(&store(), &around, at(NOW)), [""; 0]);
-    assert_eq!(missing(&of_two("Preferred")), [""; 0]);
-    assert_eq!(missing(&taken_over()), [""; 0]);
+    assert_eq!(start_blockers(&store(), &context, at(NOW)), [""; 0]);
+    assert_eq!(blockers(&two_instance_store("Preferred")), [""; 0]);
+    assert_eq!(blockers(&store_after_failover()), [""; 0]);
 }
 
 #[test]
-fn each_thing_that_is_missing_is_said() {
-    let not = |kind: &str, message: &str| condition(kind, "False", "Degraded", message);
+fn reports_each_unmet_precondition() {
+    let false_condition = |kind: &str, message: &str| condition(kind, "False", "Degraded", message);
     let annotated = |name: &str, value: &str| json!({ "name": "consumers", "generation": 3, "annotations": { name: value } });
-    let wanted = json!({ "wanted": { "id": "20261201T020000Z", "instance": "consumers-3" } });
-    for (pointer, value, said) in [
+    let backup_status = json!({ "wanted": { "id": "20261201T020000Z", "instance": "consumers-3" } });
+    for (pointer, value, message) in [
         (
             "/status/conditions/0",
-            not(
+            false_condition(
                 "Ready",
                 "2/3 instances ready; consumers-3: its pod is to be replaced by one as described now",
             ),
@@ -59,7 +59,7 @@ fn each_thing_that_is_missing_is_said() {
         ),
         (
             "/status/conditions/5",
-            not("Durable", "too few standbys stream from the primary"),
+            false_condition("Durable", "too few standbys stream from the primary"),
             "condition Durable of store consumers is not True: too few standbys stream from the primary",
         ),
         (
@@ -116,15 +116,15 @@ fn each_thing_that_is_missing_is_said() {
         ),
         ("/status/rights", json!([]), ""),
     ] {
-        let expected: Vec<&str> = [said].into_iter().filter(|s| !s.is_empty()).collect();
-        assert_eq!(missing(&with(&[(pointer, value)])), expected, "{pointer}");
+        let expected: Vec<&str> = [message].into_iter().filter(|s| !s.is_empty()).collect();
+        assert_eq!(blockers(&store_with(&[(pointer, value)])), expected, "{pointer}");
     }
     let mut busy = store();
     let status = busy.status.as_mut().unwrap();
-    status.backup = serde_json::from_value(wanted).unwrap();
+    status.backup = serde_json::from_value(backup_status).unwrap();
     status.instances[1].leaving = Some(true);
     assert_eq!(
-        missing(&busy),
+        blockers(&busy),
         [
             "instance consumers-2 is being removed from the store",
             "instance consumers-3 is taking a base backup"
@@ -133,63 +133,63 @@ fn each_thing_that_is_missing_is_said() {
 }
 
 #[test]
-fn people_who_must_be_answered_come_first() {
-    let said = |name: &str, ledger: &str, backlog: Value| {
-        let all = [workflow(name, ledger, &backlog)];
-        let around = Surroundings {
-            workflows: &all,
-            ..QUIET
+fn urgent_or_unknown_backlog_blocks_start() {
+    let blockers_for = |name: &str, ledger: &str, backlog: Value| {
+        let workflows = [workflow(name, ledger, &backlog)];
+        let context = StartContext {
+            workflows: &workflows,
+            ..IDLE_CONTEXT
         };
-        to_begin(&store(), &around, at(NOW)).join("; ")
+        start_blockers(&store(), &context, at(NOW)).join("; ")
     };
     let soon = || json!({ "open": 7, "nearestDeadline": "2026-12-03T03:03:59Z" });
     let due = "a request of RightsWorkflow people is due at 2026-12-03T03:03:59Z, and drills do not start within 48 hours of a deadline";
-    assert_eq!(said("people", "consumers", soon()), due);
-    assert_eq!(said("people", "other", soon()), "");
+    assert_eq!(blockers_for("people", "consumers", soon()), due);
+    assert_eq!(blockers_for("people", "other", soon()), "");
     // This workflow erases from the store, although its ledger is in another store.
-    assert!(said("consumers", "other", soon()).starts_with("a request of"));
+    assert!(blockers_for("consumers", "other", soon()).starts_with("a request of"));
     let late = json!({ "open": 7, "projectedLate": 2, "nearestDeadline": "2026-12-30T00:00:00Z" });
     assert_eq!(
-        said("people", "consumers", late),
+        blockers_for("people", "consumers", late),
         "2 open requests of RightsWorkflow people are overdue or projected to miss their deadline: see `kubectl domicile explain \
          workflow people`"
     );
     // A previously known backlog may be out of date.
-    let mut silent = (*workflow("people", "consumers", &json!({ "open": 0 }))).clone();
-    silent.status.as_mut().unwrap().conditions[0] = serde_json::from_value(condition(
+    let mut backlog_unknown = (*workflow("people", "consumers", &json!({ "open": 0 }))).clone();
+    backlog_unknown.status.as_mut().unwrap().conditions[0] = serde_json::from_value(condition(
         "BacklogKnown",
         "False",
         "LedgerUnreachable",
         "the ledger doesn't answer",
     ))
     .unwrap();
-    let around = Surroundings {
-        workflows: &[Arc::new(silent)],
-        ..QUIET
+    let context = StartContext {
+        workflows: &[Arc::new(backlog_unknown)],
+        ..IDLE_CONTEXT
     };
     assert_eq!(
-        to_begin(&store(), &around, at(NOW)),
+        start_blockers(&store(), &context, at(NOW)),
         ["the request backlog of RightsWorkflow people is unknown: the ledger doesn't answer"]
     );
 }
 
 #[test]
-fn nothing_may_be_left_of_another_drill_but_of_ones_own() {
+fn leftovers_of_other_runs_block_start() {
     let mut used = store();
     let status = used.status.as_mut().unwrap();
     status.drills = vec!["drill-00000001".into()];
     status.instances[0].drills = vec!["drill-00000001".into(), "drill-00000002".into()];
     // A former primary's list of drills is stale.
     status.instances[1].drills = vec!["drill-00000009".into()];
-    let left_over = ["drill-00000003".to_owned()];
-    let around = Surroundings {
+    let leftover_runs = ["drill-00000003".to_owned()];
+    let context = StartContext {
         run: Some("drill-00000001"),
-        left_over: &left_over,
-        test_restore: true,
-        ..QUIET
+        leftover_runs: &leftover_runs,
+        restore_test_running: true,
+        ..IDLE_CONTEXT
     };
     assert_eq!(
-        to_begin(&used, &around, at(NOW)),
+        start_blockers(&used, &context, at(NOW)),
         [
             "a restore test is in progress",
             "resources of the earlier drill run drill-00000002 have not been removed yet",
@@ -199,37 +199,37 @@ fn nothing_may_be_left_of_another_drill_but_of_ones_own() {
 }
 
 #[test]
-fn none_begins_on_days_that_are_excepted() {
+fn excluded_days_block_start() {
     let sales = [DayRange {
         from: "2026-11-27".into(),
         to: "2026-12-01".into(),
     }];
-    let around = Surroundings {
+    let context = StartContext {
         except: &sales,
-        ..QUIET
+        ..IDLE_CONTEXT
     };
-    let words = "spec.except does not allow drills from 2026-11-27 to 2026-12-01";
+    let message = "spec.except does not allow drills from 2026-11-27 to 2026-12-01";
     assert_eq!(
-        to_begin(&store(), &around, at("2026-12-01T23:59:59Z")),
-        [words]
+        start_blockers(&store(), &context, at("2026-12-01T23:59:59Z")),
+        [message]
     );
     assert_eq!(
-        to_begin(&store(), &around, at("2026-12-02T00:00:00Z")),
+        start_blockers(&store(), &context, at("2026-12-02T00:00:00Z")),
         [""; 0]
     );
 }
 
 #[test]
-fn a_place_is_lost_only_while_the_primary_is_there() {
-    let lost = |zone: &str| DrillFault {
+fn zone_fault_requires_primary_in_that_zone() {
+    let zone_fault = |zone: &str| DrillFault {
         kind: FaultKind::ZoneLost,
         zone: Some(zone.to_owned()),
         ..DrillFault::default()
     };
-    let of = |fault: &DrillFault| to_begin(&store(), &Surroundings { fault, ..QUIET }, at(NOW));
-    assert_eq!(of(&lost("us-west-1")), [""; 0]);
+    let blockers_for = |fault: &DrillFault| start_blockers(&store(), &StartContext { fault, ..IDLE_CONTEXT }, at(NOW));
+    assert_eq!(blockers_for(&zone_fault("us-west-1")), [""; 0]);
     assert_eq!(
-        of(&lost("us-west-2")),
+        blockers_for(&zone_fault("us-west-2")),
         ["spec.fault targets us-west-2, but primary consumers-1 is in us-west-1"]
     );
 }

@@ -14,21 +14,21 @@ fn due(schedule: &str, except: &[(&str, &str)], last: &str, now: &str) -> Result
             to: (*to).to_owned(),
         })
         .collect();
-    let within = SignedDuration::from_mins(15);
-    next_due(schedule, &except, at(last), within, at(now)).map(|at| at.to_string())
+    let start_window = SignedDuration::from_mins(15);
+    next_due(schedule, &except, at(last), start_window, at(now)).map(|at| at.to_string())
 }
 
 const MONTHLY: &str = "0 3 1 * *";
 
 #[test]
-fn it_is_due_as_cron_has_it() {
-    let made = "2026-11-10T12:00:00Z";
+fn follows_cron_schedule() {
+    let created = "2026-11-10T12:00:00Z";
     let first = Ok("2026-12-01T03:00:00Z".to_owned());
-    assert_eq!(due(MONTHLY, &[], made, made), first);
-    assert_eq!(due(MONTHLY, &[], made, "2026-12-01T02:59:59Z"), first);
+    assert_eq!(due(MONTHLY, &[], created, created), first);
+    assert_eq!(due(MONTHLY, &[], created, "2026-12-01T02:59:59Z"), first);
     // The run stays due throughout its start window.
-    assert_eq!(due(MONTHLY, &[], made, "2026-12-01T03:00:00Z"), first);
-    assert_eq!(due(MONTHLY, &[], made, "2026-12-01T03:14:59Z"), first);
+    assert_eq!(due(MONTHLY, &[], created, "2026-12-01T03:00:00Z"), first);
+    assert_eq!(due(MONTHLY, &[], created, "2026-12-01T03:14:59Z"), first);
     let second = Ok("2027-01-01T03:00:00Z".to_owned());
     // The run has already taken place.
     let last = "2026-12-01T03:00:00Z";
@@ -36,33 +36,33 @@ fn it_is_due_as_cron_has_it() {
     // A clock that was set back does not repeat the run.
     assert_eq!(due(MONTHLY, &[], last, "2026-12-01T02:58:00Z"), second);
     // The operator was down for longer than the start window.
-    assert_eq!(due(MONTHLY, &[], made, "2026-12-01T03:15:00Z"), second);
+    assert_eq!(due(MONTHLY, &[], created, "2026-12-01T03:15:00Z"), second);
 }
 
 #[test]
-fn it_is_never_due_on_days_that_are_excepted() {
-    let made = "2026-11-10T12:00:00Z";
+fn skips_excluded_days() {
+    let created = "2026-11-10T12:00:00Z";
     let holidays = ("2026-12-15", "2027-01-06");
     let sales = ("2026-11-27", "2026-12-01");
     assert_eq!(
-        due(MONTHLY, &[holidays, sales], made, made),
+        due(MONTHLY, &[holidays, sales], created, created),
         Ok("2027-02-01T03:00:00Z".to_owned())
     );
     assert_eq!(
-        due("0 0 * * *", &[sales], made, "2026-11-26T00:30:00Z"),
+        due("0 0 * * *", &[sales], created, "2026-11-26T00:30:00Z"),
         Ok("2026-12-02T00:00:00Z".to_owned())
     );
     // The run was missed minutes ago, but today is excluded.
     assert_eq!(
-        due("55 23 * * *", &[sales], made, "2026-11-27T00:01:00Z"),
+        due("55 23 * * *", &[sales], created, "2026-11-27T00:01:00Z"),
         Ok("2026-12-02T23:55:00Z".to_owned())
     );
 }
 
 #[test]
-fn a_schedule_that_cant_be_is_refused_with_how_to_write_it() {
+fn rejects_invalid_schedule_with_advice() {
     let now = "2026-11-10T12:00:00Z";
-    for (schedule, except, says) in [
+    for (schedule, except, expected) in [
         (
             "0 25 * * *",
             vec![],
@@ -84,7 +84,7 @@ fn a_schedule_that_cant_be_is_refused_with_how_to_write_it() {
             "spec.except contains the invalid date 2026-02-31",
         ),
     ] {
-        let why = due(schedule, &except, now, now).unwrap_err();
-        assert!(why.contains(says), "{why}");
+        let error = due(schedule, &except, now, now).unwrap_err();
+        assert!(error.contains(expected), "{error}");
     }
 }

@@ -8,7 +8,7 @@ use domicile_api::labels;
 use kube::ResourceExt;
 
 use super::*;
-use crate::drill::{RunEnd, victims, waited_in_vain};
+use crate::drill::{RunEnd, victims, end_after_start_timeout};
 
 fn forecast(store: &PrivacyDataStore, kind: FaultKind) -> Result<String, String> {
     let fault = DrillFault {
@@ -19,60 +19,60 @@ fn forecast(store: &PrivacyDataStore, kind: FaultKind) -> Result<String, String>
 }
 
 #[test]
-fn a_store_that_survives_says_who_takes_over() {
+fn names_failover_candidates() {
     let expected = Ok("consumers-2 takes over from consumers-1".to_owned());
     assert_eq!(forecast(&store(), PodKilled), expected);
     assert_eq!(forecast(&store(), HandOver), expected);
-    let everywhere = json!(["consumers-1/v1", "consumers-2/v2", "consumers-3/v3"]);
-    let everywhere = with(&[("/status/configuration/mayBePrimary", everywhere)]);
+    let all_eligible = json!(["consumers-1/v1", "consumers-2/v2", "consumers-3/v3"]);
+    let all_eligible = store_with(&[("/status/configuration/mayBePrimary", all_eligible)]);
     assert_eq!(
-        forecast(&everywhere, PodKilled),
+        forecast(&all_eligible, PodKilled),
         Ok("consumers-2 or consumers-3 takes over from consumers-1".to_owned())
     );
 }
 
 #[test]
-fn a_store_whose_other_copies_may_not_be_primary_isnt_broken() {
-    let alone = with(&[(
+fn fails_without_eligible_ready_standby() {
+    let none_eligible = store_with(&[(
         "/status/configuration/mayBePrimary",
         json!(["consumers-1/v1"]),
     )]);
     for fault in [PodKilled, HandOver] {
         assert_eq!(
-            forecast(&alone, fault),
+            forecast(&none_eligible, fault),
             Err("residency policy california-records does not permit promoting any standby outside us-west. Place another instance in \
              us-west, or permit a primary in a region that has a standby".to_owned())
         );
     }
-    let away = with(&[("/status/instances/1/ready", json!(false))]);
+    let unready = store_with(&[("/status/instances/1/ready", json!(false))]);
     assert_eq!(
-        forecast(&away, PodKilled),
+        forecast(&unready, PodKilled),
         Err("failover from consumers-1 would not be possible: consumers-2 is eligible for promotion but is not ready".to_owned())
     );
 }
 
 #[test]
-fn two_copies_survive_as_their_durability_says() {
+fn two_instance_outcome_depends_on_durability() {
     let takes_over = Ok("consumers-2 takes over from consumers-1".to_owned());
-    assert_eq!(forecast(&of_two("Preferred"), PodKilled), takes_over);
+    assert_eq!(forecast(&two_instance_store("Preferred"), PodKilled), takes_over);
     let waits = "writes would block until consumers-1 recovers, because too few synchronous standbys would remain: add an instance, or \
      set spec.durability to Preferred";
     assert_eq!(
-        forecast(&of_two("Required"), PodKilled),
+        forecast(&two_instance_store("Required"), PodKilled),
         Err(waits.to_owned())
     );
     // After a switchover, the old primary remains as a standby.
-    assert_eq!(forecast(&of_two("Required"), HandOver), takes_over);
+    assert_eq!(forecast(&two_instance_store("Required"), HandOver), takes_over);
 }
 
 #[test]
-fn what_only_the_primary_knows_dies_with_it() {
+fn fails_without_synchronous_standby() {
     // With `Preferred` and no synchronous standby, a new primary would lack commits.
-    let mut behind = of_two("Preferred");
-    let agreed = behind.status.as_mut().unwrap();
-    let agreed = agreed.configuration.as_mut().unwrap();
-    agreed.sync_members.clear();
-    agreed.acks = 0;
+    let mut behind = two_instance_store("Preferred");
+    let config = behind.status.as_mut().unwrap();
+    let config = config.configuration.as_mut().unwrap();
+    config.sync_members.clear();
+    config.acks = 0;
     assert_eq!(
         forecast(&behind, PodKilled),
         Err("failover from consumers-1 would not be possible: only the primary is guaranteed to have every acknowledged commit".to_owned())
@@ -80,39 +80,39 @@ fn what_only_the_primary_knows_dies_with_it() {
 }
 
 #[test]
-fn whoever_waits_in_vain_has_found_what_would_not_survive() {
-    let in_vain = |store: &PrivacyDataStore, zone: Option<&str>| {
+fn start_timeout_fails_run_if_store_would_not_survive() {
+    let end_for = |store: &PrivacyDataStore, zone: Option<&str>| {
         let fault = DrillFault {
             kind: ZoneLost,
             zone: zone.map(str::to_owned),
             ..DrillFault::default()
         };
-        waited_in_vain(store, &fault, vec!["consumers-2 lags".to_owned()])
+        end_after_start_timeout(store, &fault, vec!["consumers-2 lags".to_owned()])
     };
-    let no_good_moment = RunEnd::NoGoodMoment(vec!["consumers-2 lags".to_owned()]);
+    let not_started = RunEnd::NeverStarted(vec!["consumers-2 lags".to_owned()]);
     // A standby could take over.
-    assert_eq!(in_vain(&store(), None), no_good_moment);
-    let mut lags = of_two("Preferred");
-    let agreed = lags.status.as_mut().unwrap();
-    let agreed = agreed.configuration.as_mut().unwrap();
-    agreed.sync_members.clear();
-    agreed.acks = 0;
+    assert_eq!(end_for(&store(), None), not_started);
+    let mut lagging = two_instance_store("Preferred");
+    let config = lagging.status.as_mut().unwrap();
+    let config = config.configuration.as_mut().unwrap();
+    config.sync_members.clear();
+    config.acks = 0;
     assert_eq!(
-        in_vain(&lags, None),
+        end_for(&lagging, None),
         RunEnd::NotSurvived("failover from consumers-1 would not be possible: only the primary is guaranteed to have every \
              acknowledged commit; consumers-2 lags".to_owned())
     );
     // The fault targets a zone other than the primary's.
-    assert_eq!(in_vain(&lags, Some("us-west-2")), no_good_moment);
-    lags.annotations_mut()
+    assert_eq!(end_for(&lagging, Some("us-west-2")), not_started);
+    lagging.annotations_mut()
         .insert(labels::PAUSE.to_owned(), "true".to_owned());
-    assert_eq!(in_vain(&lags, None), no_good_moment);
+    assert_eq!(end_for(&lagging, None), not_started);
 }
 
 #[test]
-fn a_single_instance_has_no_successor() {
-    let one = json!(["consumers-1/v1"]);
-    let single = with(&[("/status/configuration/voters", one)]);
+fn fails_for_single_instance_or_missing_primary() {
+    let voters = json!(["consumers-1/v1"]);
+    let single = store_with(&[("/status/configuration/voters", voters)]);
     assert_eq!(
         forecast(&single, PodKilled),
         Err(
@@ -120,16 +120,16 @@ fn a_single_instance_has_no_successor() {
                 .to_owned()
         )
     );
-    let mut young = store();
-    young.status.as_mut().unwrap().configuration = None;
+    let mut new_store = store();
+    new_store.status.as_mut().unwrap().configuration = None;
     assert_eq!(
-        forecast(&young, HandOver),
+        forecast(&new_store, HandOver),
         Err("store consumers has no primary yet".to_owned())
     );
 }
 
 #[test]
-fn a_lost_place_takes_all_that_is_there() {
+fn zone_or_region_fault_affects_all_instances_there() {
     let takes_over = Ok("consumers-2 takes over from consumers-1".to_owned());
     assert_eq!(forecast(&store(), Frozen), takes_over);
     assert_eq!(forecast(&store(), ZoneLost), takes_over);
@@ -143,15 +143,15 @@ fn a_lost_place_takes_all_that_is_there() {
         zone: zone.map(str::to_owned),
         ..DrillFault::default()
     };
-    let hit = |fault: &DrillFault| victims(&store(), fault, "consumers-1");
+    let affected = |fault: &DrillFault| affected_instances(&store(), fault, "consumers-1");
     let region = ["consumers-1", "consumers-2"].map(str::to_owned).to_vec();
-    assert_eq!(hit(&fault(RegionLost, None)), Ok(region));
+    assert_eq!(affected(&fault(RegionLost, None)), Ok(region));
     assert_eq!(
-        hit(&fault(ZoneLost, Some("us-west-1"))),
+        affected(&fault(ZoneLost, Some("us-west-1"))),
         Ok(vec!["consumers-1".to_owned()])
     );
     assert_eq!(
-        hit(&fault(ZoneLost, Some("us-west-2"))),
+        affected(&fault(ZoneLost, Some("us-west-2"))),
         Err("spec.fault targets us-west-2, but primary consumers-1 is in us-west-1".to_owned())
     );
 }

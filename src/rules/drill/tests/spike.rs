@@ -6,9 +6,9 @@ use domicile_api::failover_drill::{DrillExpectation, RequestsMeasured};
 use jiff::SignedDuration;
 
 use super::*;
-use crate::drill::spike::{is_over, miscounted, success, too_late};
+use crate::drill::spike::{is_finished, integrity_failures, success_suffix, timeout_failure};
 
-fn client(change: impl FnOnce(&mut RequestsMeasured)) -> Progress {
+fn progress_with(change: impl FnOnce(&mut RequestsMeasured)) -> Progress {
     let mut requests = RequestsMeasured {
         accepted: 1000,
         done_seconds: Some(90),
@@ -23,59 +23,59 @@ fn client(change: impl FnOnce(&mut RequestsMeasured)) -> Progress {
 }
 
 #[test]
-fn a_drill_waits_until_everybody_is_erased_but_not_for_ever() {
+fn waits_for_erasures_until_time_limit() {
     let drill = |workflow: Value| -> FailoverDrillSpec {
         let expect = json!({ "requestsDoneMinutes": 2 });
         let spec =
             json!({ "storeRef": { "name": "s" }, "workflowRef": workflow, "expect": expect });
         serde_json::from_value(spec).unwrap()
     };
-    let with = drill(json!({ "name": "consumers" }));
-    let begin = at(NOW);
-    let after = |seconds| begin + SignedDuration::from_secs(seconds);
-    let open = client(|r| r.done_seconds = None);
-    assert!(!is_over(&with, &open, begin, after(119)));
-    assert!(is_over(&with, &open, begin, after(120)));
-    assert!(is_over(&with, &client(|_| {}), begin, after(100)));
-    assert!(!is_over(&with, &Progress::default(), begin, after(100)));
-    assert!(is_over(
+    let with_workflow = drill(json!({ "name": "consumers" }));
+    let start = at(NOW);
+    let after = |seconds| start + SignedDuration::from_secs(seconds);
+    let open = progress_with(|r| r.done_seconds = None);
+    assert!(!is_finished(&with_workflow, &open, start, after(119)));
+    assert!(is_finished(&with_workflow, &open, start, after(120)));
+    assert!(is_finished(&with_workflow, &progress_with(|_| {}), start, after(100)));
+    assert!(!is_finished(&with_workflow, &Progress::default(), start, after(100)));
+    assert!(is_finished(
         &drill(Value::Null),
         &Progress::default(),
-        begin,
-        begin
+        start,
+        start
     ));
 }
 
 #[test]
-fn whatever_went_wrong_is_named() {
-    assert!(miscounted(&client(|_| {})).is_empty());
-    let wrong = client(|r| (r.lost, r.doubled, r.left) = (1, 2, 3));
+fn reports_lost_duplicated_and_late_requests() {
+    assert!(integrity_failures(&progress_with(|_| {})).is_empty());
+    let failed = progress_with(|r| (r.lost, r.doubled, r.left) = (1, 2, 3));
     assert_eq!(
-        miscounted(&wrong),
+        integrity_failures(&failed),
         [
             "1 of 1000 accepted requests were lost",
             "2 of 1000 accepted requests were duplicated",
             "3 synthetic data subjects were not erased, although their requests were closed",
         ]
     );
-    let still = Progress {
+    let checking = Progress {
         phase: ClientPhase::Checking,
-        ..wrong
+        ..failed
     };
-    assert!(miscounted(&still).is_empty(), "the check has not finished");
+    assert!(integrity_failures(&checking).is_empty(), "the check has not finished");
     let expect = DrillExpectation {
         requests_done_minutes: 2,
         ..DrillExpectation::default()
     };
-    assert_eq!(too_late(&expect, &Progress::default()), None);
-    assert_eq!(too_late(&expect, &client(|_| {})), None);
-    assert!(too_late(&expect, &client(|r| r.done_seconds = Some(121))).is_some());
-    let open = client(|r| (r.open, r.done_seconds) = (40, None));
-    let why = too_late(&expect, &open).unwrap();
+    assert_eq!(timeout_failure(&expect, &Progress::default()), None);
+    assert_eq!(timeout_failure(&expect, &progress_with(|_| {})), None);
+    assert!(timeout_failure(&expect, &progress_with(|r| r.done_seconds = Some(121))).is_some());
+    let open = progress_with(|r| (r.open, r.done_seconds) = (40, None));
+    let message = timeout_failure(&expect, &open).unwrap();
     assert!(
-        why.contains("40 of 1000 accepted requests are still open"),
-        "{why}"
+        message.contains("40 of 1000 accepted requests are still open"),
+        "{message}"
     );
-    assert_eq!(success(&open), None);
-    assert!(success(&client(|_| {})).unwrap().contains("within 90 s"));
+    assert_eq!(success_suffix(&open), None);
+    assert!(success_suffix(&progress_with(|_| {})).unwrap().contains("within 90 s"));
 }

@@ -6,7 +6,7 @@ use domicile_api::failover_drill::FaultKind;
 use jiff::SignedDuration;
 
 use super::*;
-use crate::drill::{Broken, During, RunEnd, is_over, must_end};
+use crate::drill::{InjectedFault, RunSnapshot, RunEnd, is_failover_complete, abort_reason};
 
 fn drill() -> FailoverDrillSpec {
     serde_json::from_value(json!({ "storeRef": { "name": "consumers" } })).unwrap()
@@ -14,7 +14,7 @@ fn drill() -> FailoverDrillSpec {
 
 /// Returns the progress of a client that has committed at the requested rate for the last `seconds`
 /// seconds.
-fn steady(seconds: usize) -> Progress {
+fn steady_progress(seconds: usize) -> Progress {
     let seconds = vec![
         Second {
             acknowledged: 20,
@@ -32,29 +32,29 @@ fn steady(seconds: usize) -> Progress {
 }
 
 /// Returns a run whose primary was killed `seconds_ago` seconds ago.
-fn killed<'a>(
+fn run_after_kill<'a>(
     drill: &'a FailoverDrillSpec,
     store: &'a PrivacyDataStore,
-    client: &'a Progress,
+    progress: &'a Progress,
     seconds_ago: i64,
-) -> During<'a> {
+) -> RunSnapshot<'a> {
     let now = at(NOW);
-    During {
+    RunSnapshot {
         drill,
         store,
         workflows: &[],
-        since: now - SignedDuration::from_secs(seconds_ago + 30),
-        broken: Some(Broken {
+        client_started_at: now - SignedDuration::from_secs(seconds_ago + 30),
+        injected: Some(InjectedFault {
             primary: "consumers-1",
             at: now - SignedDuration::from_secs(seconds_ago),
         }),
-        client,
-        unheard: SignedDuration::from_millis(250),
+        progress,
+        progress_age: SignedDuration::from_millis(250),
         now,
     }
 }
 
-fn edited(
+fn with_instance_status(
     mut store: PrivacyDataStore,
     instance: usize,
     ready: bool,
@@ -67,100 +67,100 @@ fn edited(
 }
 
 #[test]
-fn a_failover_is_over_when_all_are_back_and_commits_flow() {
-    let (drill, client, after) = (drill(), steady(10), taken_over());
-    assert!(is_over(&killed(&drill, &after, &client, 11)));
-    assert!(!is_over(&killed(&drill, &after, &client, 10)), "too soon");
+fn failover_completes_when_all_ready_and_commits_flow() {
+    let (drill, progress, after) = (drill(), steady_progress(10), store_after_failover());
+    assert!(is_failover_complete(&run_after_kill(&drill, &after, &progress, 11)));
+    assert!(!is_failover_complete(&run_after_kill(&drill, &after, &progress, 10)), "too soon");
     let before = store();
     assert!(
-        !is_over(&killed(&drill, &before, &client, 60)),
+        !is_failover_complete(&run_after_kill(&drill, &before, &progress, 60)),
         "the same primary"
     );
-    let not_yet = edited(taken_over(), 0, false, "waits to stream from consumers-2");
-    assert!(!is_over(&killed(&drill, &not_yet, &client, 60)));
+    let not_yet = with_instance_status(store_after_failover(), 0, false, "waits to stream from consumers-2");
+    assert!(!is_failover_complete(&run_after_kill(&drill, &not_yet, &progress, 60)));
     // The killed primary's last status is still present.
-    let mut stale = taken_over();
+    let mut stale = store_after_failover();
     stale.status.as_mut().unwrap().instances[0] = store().status.unwrap().instances[0].clone();
-    assert!(!is_over(&killed(&drill, &stale, &client, 60)));
-    let short = steady(9);
-    assert!(!is_over(&killed(&drill, &after, &short, 60)));
-    let mut failing = steady(10);
+    assert!(!is_failover_complete(&run_after_kill(&drill, &stale, &progress, 60)));
+    let short = steady_progress(9);
+    assert!(!is_failover_complete(&run_after_kill(&drill, &after, &short, 60)));
+    let mut failing = steady_progress(10);
     failing.seconds[4].failed = 1;
-    assert!(!is_over(&killed(&drill, &after, &failing, 60)));
-    let mut slow = steady(10);
+    assert!(!is_failover_complete(&run_after_kill(&drill, &after, &failing, 60)));
+    let mut slow = steady_progress(10);
     for second in &mut slow.seconds {
         second.acknowledged = 9;
     }
-    assert!(!is_over(&killed(&drill, &after, &slow, 60)));
-    let whole = During {
-        broken: None,
-        ..killed(&drill, &after, &client, 60)
+    assert!(!is_failover_complete(&run_after_kill(&drill, &after, &slow, 60)));
+    let before_fault = RunSnapshot {
+        injected: None,
+        ..run_after_kill(&drill, &after, &progress, 60)
     };
-    assert!(!is_over(&whole), "no fault was injected");
+    assert!(!is_failover_complete(&before_fault), "no fault was injected");
 }
 
 #[test]
-fn what_every_failover_brings_ends_no_drill() {
+fn normal_failover_symptoms_do_not_abort() {
     let drill = drill();
-    let mut client = steady(3);
-    client.silent_millis = Some(29_999);
+    let mut progress = steady_progress(3);
+    progress.silent_millis = Some(29_999);
     // The standbys are connecting to the new primary, and the old primary is starting.
-    let mut turmoil = edited(taken_over(), 2, false, "waits to stream from consumers-2");
-    turmoil = edited(turmoil, 0, false, "PostgreSQL recovers");
-    assert_eq!(must_end(&killed(&drill, &turmoil, &client, 59)), None);
-    let slow = edited(taken_over(), 0, false, "fetches the primary's data");
-    assert_eq!(must_end(&killed(&drill, &slow, &steady(10), 599)), None);
+    let mut recovering = with_instance_status(store_after_failover(), 2, false, "waits to stream from consumers-2");
+    recovering = with_instance_status(recovering, 0, false, "PostgreSQL recovers");
+    assert_eq!(abort_reason(&run_after_kill(&drill, &recovering, &progress, 59)), None);
+    let slow = with_instance_status(store_after_failover(), 0, false, "fetches the primary's data");
+    assert_eq!(abort_reason(&run_after_kill(&drill, &slow, &steady_progress(10), 599)), None);
     // The client does not commit while it checks for lost commits.
-    client.phase = ClientPhase::Checking;
-    client.silent_millis = Some(300_000);
-    assert_eq!(must_end(&killed(&drill, &taken_over(), &client, 400)), None);
+    progress.phase = ClientPhase::Checking;
+    progress.silent_millis = Some(300_000);
+    assert_eq!(abort_reason(&run_after_kill(&drill, &store_after_failover(), &progress, 400)), None);
 }
 
 #[test]
-fn a_store_that_doesnt_come_back_ends_it() {
+fn aborts_if_store_does_not_recover() {
     let mut drill = drill();
-    let mut client = steady(3);
-    client.silent_millis = Some(30_000);
-    let after = taken_over();
+    let mut progress = steady_progress(3);
+    progress.silent_millis = Some(30_000);
+    let after = store_after_failover();
     assert_eq!(
-        must_end(&killed(&drill, &after, &client, 31)),
-        Some(RunEnd::NoWrites)
+        abort_reason(&run_after_kill(&drill, &after, &progress, 31)),
+        Some(RunEnd::WriteOutage)
     );
     drill.expect.writes_again_seconds = 60;
-    assert_eq!(must_end(&killed(&drill, &after, &client, 31)), None);
-    let client = steady(10);
-    let survived = |words: &str| Some(RunEnd::NotSurvived(words.to_owned()));
+    assert_eq!(abort_reason(&run_after_kill(&drill, &after, &progress, 31)), None);
+    let progress = steady_progress(10);
+    let not_survived = |message: &str| Some(RunEnd::NotSurvived(message.to_owned()));
     assert_eq!(
-        must_end(&killed(&drill, &store(), &client, 60)),
-        survived("no standby replaced consumers-1 as primary within 1 minute of the fault")
+        abort_reason(&run_after_kill(&drill, &store(), &progress, 60)),
+        not_survived("no standby replaced consumers-1 as primary within 1 minute of the fault")
     );
-    let gone = edited(taken_over(), 0, false, "fetches the primary's data");
+    let unrecovered = with_instance_status(store_after_failover(), 0, false, "fetches the primary's data");
     assert_eq!(
-        must_end(&killed(&drill, &gone, &client, 600)),
-        survived(
+        abort_reason(&run_after_kill(&drill, &unrecovered, &progress, 600)),
+        not_survived(
             "instance consumers-1 has not recovered 10 minutes after the fault: fetches the primary's data"
         )
     );
 }
 
 #[test]
-fn harm_that_the_drill_didnt_mean_ends_it() {
-    let (drill, client) = (drill(), steady(10));
-    let crossed = |words: &str| Some(RunEnd::LimitCrossed(words.to_owned()));
-    let other = edited(taken_over(), 2, false, "no space left");
-    let words =
+fn aborts_on_unintended_impact() {
+    let (drill, progress) = (drill(), steady_progress(10));
+    let crossed = |message: &str| Some(RunEnd::SafetyLimit(message.to_owned()));
+    let other = with_instance_status(store_after_failover(), 2, false, "no space left");
+    let message =
         "instance consumers-3 is not ready, although the fault did not target it: no space left";
-    assert_eq!(must_end(&killed(&drill, &other, &client, 59)), None);
+    assert_eq!(abort_reason(&run_after_kill(&drill, &other, &progress, 59)), None);
     assert_eq!(
-        must_end(&killed(&drill, &other, &client, 60)),
-        crossed(words)
+        abort_reason(&run_after_kill(&drill, &other, &progress, 60)),
+        crossed(message)
     );
     let mut failed = other;
     failed.status.as_mut().unwrap().instances[2].role =
         Some(domicile_api::privacy_data_store::InstanceRole::Failed);
     assert_eq!(
-        must_end(&killed(&drill, &failed, &client, 1)),
-        crossed(words)
+        abort_reason(&run_after_kill(&drill, &failed, &progress, 1)),
+        crossed(message)
     );
     let moved = condition(
         "Resident",
@@ -168,86 +168,86 @@ fn harm_that_the_drill_didnt_mean_ends_it() {
         "Outside",
         "consumers-3 runs in eu-central",
     );
-    let moved = with(&[("/status/conditions/4", moved)]);
+    let moved = store_with(&[("/status/conditions/4", moved)]);
     assert_eq!(
-        must_end(&killed(&drill, &moved, &client, 1)),
+        abort_reason(&run_after_kill(&drill, &moved, &progress, 1)),
         crossed("residency violation: consumers-3 runs in eu-central")
     );
-    let all = [workflow(
+    let workflows = [workflow(
         "people",
         "consumers",
         &json!({ "open": 7, "projectedLate": 1 }),
     )];
-    let after = taken_over();
-    let late = During {
-        workflows: &all,
-        ..killed(&drill, &after, &client, 1)
+    let after = store_after_failover();
+    let late = RunSnapshot {
+        workflows: &workflows,
+        ..run_after_kill(&drill, &after, &progress, 1)
     };
     assert_eq!(
-        must_end(&late),
+        abort_reason(&late),
         crossed("requests of RightsWorkflow people are projected to miss their deadline")
     );
-    let away = edited(store(), 1, false, "is stopping");
-    let before = During {
-        broken: None,
-        ..killed(&drill, &away, &client, 0)
+    let unready = with_instance_status(store(), 1, false, "is stopping");
+    let before = RunSnapshot {
+        injected: None,
+        ..run_after_kill(&drill, &unready, &progress, 0)
     };
     assert_eq!(
-        must_end(&before),
+        abort_reason(&before),
         crossed("instance consumers-2 became unready before the fault was injected: is stopping")
     );
 }
 
 #[test]
-fn a_client_that_doesnt_measure_ends_it() {
+fn aborts_if_client_cannot_measure() {
     let (drill, store) = (drill(), store());
-    let failed = |words: &str| Some(RunEnd::NotMeasured(words.to_owned()));
-    let mut client = steady(10);
-    let silent = During {
-        unheard: SignedDuration::from_secs(10),
-        ..killed(&drill, &store, &client, 1)
+    let failed = |message: &str| Some(RunEnd::MeasurementFailed(message.to_owned()));
+    let mut progress = steady_progress(10);
+    let silent = RunSnapshot {
+        progress_age: SignedDuration::from_secs(10),
+        ..run_after_kill(&drill, &store, &progress, 1)
     };
     assert_eq!(
-        must_end(&silent),
+        abort_reason(&silent),
         failed("the drill client has not responded for 10 s")
     );
-    client.phase = ClientPhase::Rising;
-    let rises = During {
-        broken: None,
-        ..killed(&drill, &store, &client, 209)
+    progress.phase = ClientPhase::Rising;
+    let ramping_up = RunSnapshot {
+        injected: None,
+        ..run_after_kill(&drill, &store, &progress, 209)
     };
-    assert_eq!(must_end(&rises), None);
-    let rises = During {
-        broken: None,
-        ..killed(&drill, &store, &client, 210)
+    assert_eq!(abort_reason(&ramping_up), None);
+    let ramping_up = RunSnapshot {
+        injected: None,
+        ..run_after_kill(&drill, &store, &progress, 210)
     };
     assert_eq!(
-        must_end(&rises),
+        abort_reason(&ramping_up),
         failed("the drill client did not reach 20 commits per second within 4 minutes")
     );
-    client.phase = ClientPhase::Failed;
-    client.trouble = Some("the store has no connection left".to_owned());
+    progress.phase = ClientPhase::Failed;
+    progress.trouble = Some("the store has no connection left".to_owned());
     assert_eq!(
-        must_end(&killed(&drill, &store, &client, 1)),
+        abort_reason(&run_after_kill(&drill, &store, &progress, 1)),
         failed("the drill client failed: the store has no connection left")
     );
 }
 
 #[test]
-fn what_stands_still_is_waited_for_until_that_is_over() {
+fn waits_for_duration_of_freeze() {
     let mut drill = drill();
     drill.fault.kind = FaultKind::RegionLost;
     drill.fault.seconds = Some(120);
-    let client = steady(10);
-    assert!(!is_over(&killed(&drill, &taken_over(), &client, 119)));
-    assert!(is_over(&killed(&drill, &taken_over(), &client, 120)));
+    let progress = steady_progress(10);
+    assert!(!is_failover_complete(&run_after_kill(&drill, &store_after_failover(), &progress, 119)));
+    assert!(is_failover_complete(&run_after_kill(&drill, &store_after_failover(), &progress, 120)));
     // The fault also targets the other instance in the region.
-    let mut lost = edited(taken_over(), 0, false, "stands still");
+    let mut lost = with_instance_status(store_after_failover(), 0, false, "stands still");
     lost.status.as_mut().unwrap().instances[2].region = Some("us-west".to_owned());
-    let lost = edited(lost, 2, false, "stands still");
-    assert_eq!(must_end(&killed(&drill, &lost, &client, 719)), None);
+    let lost = with_instance_status(lost, 2, false, "stands still");
+    assert_eq!(abort_reason(&run_after_kill(&drill, &lost, &progress, 719)), None);
     assert_eq!(
-        must_end(&killed(&drill, &lost, &client, 720)),
+        abort_reason(&run_after_kill(&drill, &lost, &progress, 720)),
         Some(RunEnd::NotSurvived(
             "instance consumers-1 has not recovered 12 minutes after the fault: stands still"
                 .to_owned()

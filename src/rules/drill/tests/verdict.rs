@@ -7,7 +7,7 @@ use super::*;
 use crate::drill::{DrillOutcome, RunEnd, verdict};
 
 /// Returns the progress of a client that has finished its check after a failover to consumers-2.
-fn compared() -> Progress {
+fn finished_progress() -> Progress {
     Progress {
         phase: ClientPhase::Done,
         // The client has stopped committing.
@@ -25,38 +25,38 @@ fn compared() -> Progress {
     }
 }
 
-fn judged(
+fn verdict_for(
     end: &RunEnd,
     store: &PrivacyDataStore,
-    client: Option<&Progress>,
+    progress: Option<&Progress>,
 ) -> (DrillVerdict, Vec<String>) {
     verdict(&DrillOutcome {
         end,
         expect: &DrillExpectation::default(),
-        broken: Some("consumers-1"),
+        faulted_primary: Some("consumers-1"),
         store,
-        client,
-        left_behind: &[],
+        progress,
+        leftover_resources: &[],
     })
 }
 
 #[test]
-fn what_went_as_expected_has_passed() {
-    let words = "consumers-2 became primary, writes were interrupted for at most 1.24 s, and none of the 1980 acknowledged commits was \
+fn passes_when_expectations_are_met() {
+    let message = "consumers-2 became primary, writes were interrupted for at most 1.24 s, and none of the 1980 acknowledged commits was \
      lost";
     assert_eq!(
-        judged(&RunEnd::Whole, &taken_over(), Some(&compared())),
-        (DrillVerdict::Passed, vec![words.to_owned()])
+        verdict_for(&RunEnd::Completed, &store_after_failover(), Some(&finished_progress())),
+        (DrillVerdict::Passed, vec![message.to_owned()])
     );
 }
 
 #[test]
-fn the_heaviest_reason_comes_first() {
-    let mut client = compared();
-    client.measured.lost = 3;
-    client.measured.doubled = 1;
-    client.measured.gap_millis = 10_001;
-    let mut after = taken_over();
+fn orders_reasons_by_severity() {
+    let mut progress = finished_progress();
+    progress.measured.lost = 3;
+    progress.measured.doubled = 1;
+    progress.measured.gap_millis = 10_001;
+    let mut after = store_after_failover();
     let status = after.status.as_mut().unwrap();
     status.conditions[4] = serde_json::from_value(condition(
         "Resident",
@@ -68,14 +68,14 @@ fn the_heaviest_reason_comes_first() {
     status.instances[0].ready = Some(false);
     let left_behind = ["Pod drill-3f9a1c2e".to_owned()];
     let outcome = DrillOutcome {
-        end: &RunEnd::Whole,
+        end: &RunEnd::Completed,
         expect: &DrillExpectation::default(),
-        broken: Some("consumers-1"),
+        faulted_primary: Some("consumers-1"),
         store: &after,
-        client: Some(&client),
-        left_behind: &left_behind,
+        progress: Some(&progress),
+        leftover_resources: &left_behind,
     };
-    let all = [
+    let expected = [
         "3 of 1980 acknowledged commits were lost",
         "1 of 1980 acknowledged commits were duplicated",
         "residency violation: consumers-3 runs in eu-central",
@@ -85,101 +85,101 @@ fn the_heaviest_reason_comes_first() {
     ];
     assert_eq!(
         verdict(&outcome),
-        (DrillVerdict::Failed, all.map(str::to_owned).to_vec())
+        (DrillVerdict::Failed, expected.map(str::to_owned).to_vec())
     );
     // A canceled run has the same reasons, except for instances that had no time to recover.
-    let ended = RunEnd::ByPerson("somebody suspended it".to_owned());
+    let ended = RunEnd::Canceled("somebody suspended it".to_owned());
     let (verdict, reasons) = verdict(&DrillOutcome {
         end: &ended,
         ..outcome
     });
     assert_eq!(verdict, DrillVerdict::Failed);
-    assert_eq!(reasons[..4], all[..4]);
-    assert_eq!(reasons[4..], [all[5], "somebody suspended it"]);
+    assert_eq!(reasons[..4], expected[..4]);
+    assert_eq!(reasons[4..], [expected[5], "somebody suspended it"]);
 }
 
 #[test]
-fn what_ended_early_says_why() {
+fn aborted_run_reports_its_cause() {
     let unchecked = "the check for lost commits did not complete";
-    let client = Progress {
+    let progress = Progress {
         phase: ClientPhase::Steady,
         silent_millis: Some(900),
-        ..compared()
+        ..finished_progress()
     };
-    let why = || "requests would be late".to_owned();
+    let reason = || "requests would be late".to_owned();
     for (end, expected) in [
-        (RunEnd::ByPerson(why()), DrillVerdict::Stopped),
-        (RunEnd::LimitCrossed(why()), DrillVerdict::Stopped),
-        (RunEnd::NotMeasured(why()), DrillVerdict::Unclear),
-        (RunEnd::NotSurvived(why()), DrillVerdict::Failed),
+        (RunEnd::Canceled(reason()), DrillVerdict::Stopped),
+        (RunEnd::SafetyLimit(reason()), DrillVerdict::Stopped),
+        (RunEnd::MeasurementFailed(reason()), DrillVerdict::Unclear),
+        (RunEnd::NotSurvived(reason()), DrillVerdict::Failed),
     ] {
-        let said = judged(&end, &taken_over(), Some(&client));
+        let actual = verdict_for(&end, &store_after_failover(), Some(&progress));
         assert_eq!(
-            said,
-            (expected, vec![why(), unchecked.to_owned()]),
+            actual,
+            (expected, vec![reason(), unchecked.to_owned()]),
             "{end:?}"
         );
     }
     let silent = Progress {
         silent_millis: Some(30_100),
-        ..client
+        ..progress
     };
-    let words =
+    let message =
         "no commit was acknowledged for 30.1 s; the RTO (spec.expect.writesAgainSeconds) is 10 s";
     assert_eq!(
-        judged(&RunEnd::NoWrites, &taken_over(), Some(&silent)),
+        verdict_for(&RunEnd::WriteOutage, &store_after_failover(), Some(&silent)),
         (
             DrillVerdict::Failed,
-            vec![words.to_owned(), unchecked.to_owned()]
+            vec![message.to_owned(), unchecked.to_owned()]
         )
     );
 }
 
 #[test]
-fn a_drill_that_broke_nothing_says_only_why() {
-    let missing = vec![
+fn run_without_fault_reports_only_its_cause() {
+    let blockers = vec![
         "consumers isn't Ready".to_owned(),
         "consumers-3 makes a base backup".to_owned(),
     ];
-    let hopeless = "nobody may be primary outside us-west".to_owned();
+    let no_candidate = "nobody may be primary outside us-west".to_owned();
     for (end, expected) in [
         (
-            RunEnd::NoGoodMoment(missing.clone()),
-            (DrillVerdict::Skipped, missing),
+            RunEnd::NeverStarted(blockers.clone()),
+            (DrillVerdict::Skipped, blockers),
         ),
         (
-            RunEnd::NotSurvived(hopeless.clone()),
-            (DrillVerdict::Failed, vec![hopeless]),
+            RunEnd::NotSurvived(no_candidate.clone()),
+            (DrillVerdict::Failed, vec![no_candidate]),
         ),
         (
-            RunEnd::ByPerson("it was deleted".into()),
+            RunEnd::Canceled("it was deleted".into()),
             (DrillVerdict::Stopped, vec!["it was deleted".into()]),
         ),
     ] {
-        let mut away = store();
-        away.status.as_mut().unwrap().instances[2].ready = Some(false);
+        let mut degraded = store();
+        degraded.status.as_mut().unwrap().instances[2].ready = Some(false);
         let outcome = DrillOutcome {
             end: &end,
             expect: &DrillExpectation::default(),
-            broken: None,
-            store: &away,
-            client: None,
-            left_behind: &[],
+            faulted_primary: None,
+            store: &degraded,
+            progress: None,
+            leftover_resources: &[],
         };
         assert_eq!(verdict(&outcome), expected);
     }
 }
 
 #[test]
-fn what_wasnt_measured_is_unclear() {
-    let (verdict, reasons) = judged(&RunEnd::Whole, &taken_over(), None);
+fn unreliable_measurement_is_unclear() {
+    let (verdict, reasons) = verdict_for(&RunEnd::Completed, &store_after_failover(), None);
     assert_eq!(verdict, DrillVerdict::Unclear);
     assert_eq!(reasons, ["the check for lost commits did not complete"]);
-    let mut late = compared();
+    let mut late = finished_progress();
     late.measured.late = 21;
     // The client's own delay may have caused the gap.
     late.measured.gap_millis = 12_000;
-    let (verdict, reasons) = judged(&RunEnd::Whole, &taken_over(), Some(&late));
+    let (verdict, reasons) = verdict_for(&RunEnd::Completed, &store_after_failover(), Some(&late));
     assert_eq!(verdict, DrillVerdict::Unclear);
     assert!(
         reasons[0].starts_with("the drill client started 21 commits late"),
@@ -187,6 +187,6 @@ fn what_wasnt_measured_is_unclear() {
     );
     // A lost commit fails the drill even if the client was late.
     late.measured.lost = 1;
-    let (verdict, _) = judged(&RunEnd::Whole, &taken_over(), Some(&late));
+    let (verdict, _) = verdict_for(&RunEnd::Completed, &store_after_failover(), Some(&late));
     assert_eq!(verdict, DrillVerdict::Failed);
 }

@@ -8,20 +8,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::seal::{Envelope, NamedKey, PublicKey, SealError};
-use super::{AttestedStanding, Body, Content, EntryRef, Statement, StoreRef};
+use super::seal::{Envelope, NamedKey, PublicKey, SigningError};
+use super::{ResidencyVerdict, StatementBody, AttestationContent, EntryRef, AttestationStatement, StoreRef};
 
 /// The age at which a new entry is due. Reconciliation runs every minute and takes time, so this
 /// keeps entries at most an hour apart.
-const INTERVAL: SignedDuration = SignedDuration::from_mins(57);
+const MAX_ENTRY_INTERVAL: SignedDuration = SignedDuration::from_mins(57);
 /// The minimum time between entries for changes, so that a rollout or a flapping store does not
 /// push out its own history. A new violation and a store's deletion are recorded without delay.
-const GAP: SignedDuration = SignedDuration::from_secs(30);
+const MIN_ENTRY_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
 /// The maximum age of the full entry that an unchanged entry refers to.
-const FULL: SignedDuration = SignedDuration::from_hours(24);
+const FULL_ENTRY_INTERVAL: SignedDuration = SignedDuration::from_hours(24);
 /// The number of bytes kept per store, including ConfigMap key names. A ConfigMap holds 1 MiB:
 /// <https://kubernetes.io/docs/concepts/configuration/configmap/>.
-pub const BUDGET: usize = 768 << 10;
+pub const MAX_CHAIN_BYTES: usize = 768 << 10;
 
 /// The state needed to append to a chain.
 #[derive(Clone, Debug, PartialEq)]
@@ -33,28 +33,28 @@ pub struct ChainTail {
     /// The observation time of the last entry.
     pub observed_at: Timestamp,
     /// The ID of the key that must sign the next entry.
-    pub key: String,
+    pub next_key_id: String,
     /// Whether the last entry announced that key. The next entry completes the rotation.
-    pub introduced: bool,
+    pub rotating_key: bool,
     /// The most recent entry with full content.
-    pub full: EntryRef,
+    pub last_full: EntryRef,
     /// The observation time of `last_full`.
-    pub full_at: Timestamp,
+    pub last_full_at: Timestamp,
     /// The content of `last_full`.
-    pub content: Content,
+    pub content: AttestationContent,
 }
 
 impl ChainTail {
     /// Returns the tail after appending an entry. Fails if the entry refers to a full entry other
     /// than `previous.last_full`.
-    pub fn after(
-        before: Option<&ChainTail>,
+    pub fn from_entry(
+        previous: Option<&ChainTail>,
         envelope: &Envelope,
-        statement: &Statement,
-    ) -> Result<Self, SealError> {
+        statement: &AttestationStatement,
+    ) -> Result<Self, SigningError> {
         let hash = envelope.hash()?;
-        let (full, full_at, content) = match &statement.content {
-            Body::Full(content) => (
+        let (last_full, last_full_at, content) = match &statement.content {
+            StatementBody::Full(content) => (
                 EntryRef {
                     sequence: statement.sequence,
                     hash: hash.clone(),
@@ -62,25 +62,25 @@ impl ChainTail {
                 statement.observed_at,
                 (**content).clone(),
             ),
-            Body::Same(reference) => {
-                let before = before.filter(|t| t.full == *reference).ok_or_else(|| {
-                    SealError::Statement(format!(
+            StatementBody::Same(reference) => {
+                let previous = previous.filter(|t| t.last_full == *reference).ok_or_else(|| {
+                    SigningError::InvalidPayload(format!(
                         "the entry reports no change since entry {}, but it must refer to the most recent entry with a full attestation",
                         reference.sequence
                     ))
                 })?;
-                (before.full.clone(), before.full_at, before.content.clone())
+                (previous.last_full.clone(), previous.last_full_at, previous.content.clone())
             }
         };
-        let introduced = statement.introduces.as_ref().map(|k| k.keyid.clone());
+        let announced_key = statement.introduces.as_ref().map(|k| k.keyid.clone());
         Ok(Self {
             sequence: statement.sequence,
             hash,
             observed_at: statement.observed_at,
-            introduced: introduced.is_some(),
-            key: introduced.unwrap_or_else(|| envelope.keyid().to_owned()),
-            full,
-            full_at,
+            rotating_key: announced_key.is_some(),
+            next_key_id: announced_key.unwrap_or_else(|| envelope.keyid().to_owned()),
+            last_full,
+            last_full_at,
             content,
         })
     }
@@ -90,55 +90,55 @@ impl ChainTail {
 /// in the future (the clock was set back), the content has changed, or a key rotation must be
 /// completed.
 #[must_use]
-pub fn due(last: Option<&ChainTail>, content: &Content, now: Timestamp) -> bool {
+pub fn is_entry_due(last: Option<&ChainTail>, content: &AttestationContent, now: Timestamp) -> bool {
     let Some(last) = last else { return true };
     let age = now.duration_since(last.observed_at);
-    if age < SignedDuration::ZERO || age >= INTERVAL || last.introduced {
+    if age < SignedDuration::ZERO || age >= MAX_ENTRY_INTERVAL || last.rotating_key {
         return true;
     }
-    let worse = content.verdict == AttestedStanding::Outside
-        && last.content.verdict != AttestedStanding::Outside;
+    let newly_outside = content.verdict == ResidencyVerdict::Outside
+        && last.content.verdict != ResidencyVerdict::Outside;
     // Record changes of a store that is being deleted immediately, because there may be no later
     // reconciliation.
-    last.content != *content && (worse || content.deleting || age >= GAP)
+    last.content != *content && (newly_outside || content.deleting || age >= MIN_ENTRY_INTERVAL)
 }
 
 /// Identifies the author, store and time of a statement.
 #[derive(Clone, Debug)]
-pub struct Maker {
+pub struct StatementMetadata {
     /// The name and version of the binary.
     pub program: String,
     /// The name of the operator pod.
     pub operator: String,
     pub store: StoreRef,
-    pub now: Timestamp,
+    pub observed_at: Timestamp,
 }
 
 /// Builds the statement of the next entry. For `note`, see [`super::AttestationStatement::note`].
 #[must_use]
-pub fn next(
+pub fn next_statement(
     last: Option<&ChainTail>,
-    content: Content,
-    maker: Maker,
+    content: AttestationContent,
+    metadata: StatementMetadata,
     note: Option<String>,
     introduces: Option<NamedKey>,
-) -> Statement {
-    let recent = |t: &ChainTail| {
-        t.content == content && maker.now.duration_since(t.full_at).abs() < FULL && note.is_none()
+) -> AttestationStatement {
+    let is_repeat = |t: &ChainTail| {
+        t.content == content && metadata.observed_at.duration_since(t.last_full_at).abs() < FULL_ENTRY_INTERVAL && note.is_none()
     };
-    let same = last.filter(|t| recent(t)).map(|t| t.full.clone());
-    Statement {
+    let same = last.filter(|t| is_repeat(t)).map(|t| t.last_full.clone());
+    AttestationStatement {
         sequence: last.map_or(0, |t| t.sequence).saturating_add(1),
         previous: last.map(|t| t.hash.clone()),
         note,
-        observed_at: maker.now,
-        program: maker.program,
-        operator: maker.operator,
-        store: maker.store,
+        observed_at: metadata.observed_at,
+        program: metadata.program,
+        operator: metadata.operator,
+        store: metadata.store,
         introduces,
         content: match same {
-            Some(reference) => Body::Same(reference),
-            None => Body::Full(Box::new(content)),
+            Some(reference) => StatementBody::Same(reference),
+            None => StatementBody::Full(Box::new(content)),
         },
     }
 }
@@ -148,23 +148,23 @@ pub fn next(
 ///
 /// `entries` holds each entry's size in bytes and whether it is a full entry, oldest first.
 #[must_use]
-pub fn surplus(kept: &[(usize, bool)], adding: usize, budget: usize) -> usize {
-    let mut total = adding + kept.iter().map(|(size, _)| size).sum::<usize>();
-    let mut gone = 0;
-    while let Some((size, full)) = kept.get(gone) {
-        if total <= budget && *full {
+pub fn count_to_prune(entries: &[(usize, bool)], new_bytes: usize, max_bytes: usize) -> usize {
+    let mut total = new_bytes + entries.iter().map(|(size, _)| size).sum::<usize>();
+    let mut pruned = 0;
+    while let Some((size, is_full)) = entries.get(pruned) {
+        if total <= max_bytes && *is_full {
             break;
         }
         total -= size;
-        gone += 1;
+        pruned += 1;
     }
-    gone
+    pruned
 }
 
 /// An exported chain, with the public keys needed to verify it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Export {
+pub struct AttestationExport {
     /// Always [`FORMAT`].
     pub format: String,
     /// Exactly the keys that signed the entries, sorted by ID.
@@ -176,7 +176,7 @@ pub struct Export {
 /// The format identifier of an [`AttestationExport`].
 pub const FORMAT: &str = "domicile.dev/attestations.v1";
 
-impl Export {
+impl AttestationExport {
     /// Creates an export of `entries`, including only those of `keys` that signed an entry.
     #[must_use]
     pub fn new(entries: Vec<Envelope>, keys: &BTreeMap<String, PublicKey>) -> Self {
@@ -195,7 +195,7 @@ impl Export {
 
 /// Keys and hashes that the verifier obtained independently of the file.
 #[derive(Clone, Debug, Default)]
-pub struct KnownElsewhere {
+pub struct TrustAnchors {
     /// The IDs of the operator's keys. If empty, the key of the first entry is trusted.
     pub keys: BTreeSet<String>,
     /// The expected hash of the last entry.
@@ -206,102 +206,102 @@ pub struct KnownElsewhere {
 }
 
 #[derive(Clone, Debug)]
-pub struct Checked {
+pub struct VerifiedAttestation {
     pub hash: String,
-    pub key: String,
-    pub statement: Statement,
+    pub key_id: String,
+    pub statement: AttestationStatement,
     /// The full content, taken from the referenced entry if this entry is a repeat.
-    pub content: Content,
+    pub content: AttestationContent,
 }
 
 /// The reason why an exported chain failed verification.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Broken {
+pub enum ChainError {
     /// The error concerns the file as a whole.
     #[error("{0}")]
     File(String),
     /// The error concerns one entry.
-    #[error("entry {index} of the file (declared sequence number: {claims}): {why}")]
+    #[error("entry {index} of the file (declared sequence number: {declared_number}): {reason}")]
     Entry {
         /// The entry's position in the file, starting at 1.
         index: usize,
         /// The unverified sequence number in the entry.
-        claims: String,
-        why: String,
+        declared_number: String,
+        reason: String,
     },
 }
 
 /// Verifies all signatures, links, sequence numbers and keys in an export. Returns the first error
 /// found.
-pub fn verify(export: &Export, known: &KnownElsewhere) -> Result<Vec<Checked>, Broken> {
-    let file = |why: String| Err(Broken::File(why));
+pub fn verify_chain(export: &AttestationExport, anchors: &TrustAnchors) -> Result<Vec<VerifiedAttestation>, ChainError> {
+    let file_error = |reason: String| Err(ChainError::File(reason));
     if export.format != FORMAT {
-        return file(format!("unsupported file format: expected {FORMAT}"));
+        return file_error(format!("unsupported file format: expected {FORMAT}"));
     }
     if export.entries.is_empty() {
-        return file("the file contains no attestations".to_owned());
+        return file_error("the file contains no attestations".to_owned());
     }
-    let keys = open_keys(&export.keys)?;
-    let mut checked: Vec<Checked> = Vec::new();
+    let keys = decode_keys(&export.keys)?;
+    let mut verified: Vec<VerifiedAttestation> = Vec::new();
     let mut tail: Option<ChainTail> = None;
     for (index, envelope) in export.entries.iter().enumerate() {
-        let entry = |why: String| Broken::Entry {
+        let entry_error = |reason: String| ChainError::Entry {
             index: index + 1,
-            claims: envelope
-                .read()
+            declared_number: envelope
+                .read_unverified()
                 .map_or_else(|_| "unknown".to_owned(), |s| s.sequence.to_string()),
-            why,
+            reason,
         };
         let key = keys.get(envelope.keyid()).ok_or_else(|| {
-            entry(format!(
+            entry_error(format!(
                 "cannot verify the signature: the entry is signed with key {}, but the exported file does not contain that public key",
                 envelope.keyid()
             ))
         })?;
-        let statement = envelope.open(key).map_err(|e| entry(e.to_string()))?;
-        trusted(envelope.keyid(), tail.as_ref(), known).map_err(entry)?;
-        if let Some(introduced) = &statement.introduces {
-            introduced.open().map_err(|e| {
-                entry(format!(
+        let statement = envelope.verify(key).map_err(|e| entry_error(e.to_string()))?;
+        check_entry_key(envelope.keyid(), tail.as_ref(), anchors).map_err(entry_error)?;
+        if let Some(announced) = &statement.introduces {
+            announced.decode().map_err(|e| {
+                entry_error(format!(
                     "the entry announces an invalid new signing key: {e}"
                 ))
             })?;
         }
-        if let (Some(last), Some(before)) = (&tail, checked.last()) {
-            follows(&statement, last, &before.statement).map_err(entry)?;
+        if let (Some(last), Some(previous)) = (&tail, verified.last()) {
+            check_link(&statement, last, &previous.statement).map_err(entry_error)?;
         }
-        let now = ChainTail::after(tail.as_ref(), envelope, &statement)
-            .map_err(|e| entry(e.to_string()))?;
-        checked.push(Checked {
-            hash: now.hash.clone(),
-            key: envelope.keyid().to_owned(),
-            content: now.content.clone(),
+        let new_tail = ChainTail::from_entry(tail.as_ref(), envelope, &statement)
+            .map_err(|e| entry_error(e.to_string()))?;
+        verified.push(VerifiedAttestation {
+            hash: new_tail.hash.clone(),
+            key_id: envelope.keyid().to_owned(),
+            content: new_tail.content.clone(),
             statement,
         });
-        tail = Some(now);
+        tail = Some(new_tail);
     }
-    all_used(&keys, checked.iter().map(|c| c.key.as_str()))?;
-    let links: Vec<Link<'_>> = checked
+    check_all_keys_used(&keys, verified.iter().map(|c| c.key_id.as_str()))?;
+    let links: Vec<ChainLink<'_>> = verified
         .iter()
-        .map(|c| Link {
+        .map(|c| ChainLink {
             number: c.statement.sequence,
             hash: &c.hash,
             previous: c.statement.previous.as_deref(),
         })
         .collect();
-    anchored(&links, known)?;
-    Ok(checked)
+    check_anchors(&links, anchors)?;
+    Ok(verified)
 }
 
 /// Decodes a file's public keys and indexes them by ID. Rejects duplicates.
-pub(crate) fn open_keys(named: &[NamedKey]) -> Result<BTreeMap<&str, PublicKey>, Broken> {
+pub(crate) fn decode_keys(named: &[NamedKey]) -> Result<BTreeMap<&str, PublicKey>, ChainError> {
     let mut keys = BTreeMap::new();
     for named in named {
         let key = named
-            .open()
-            .map_err(|e| Broken::File(format!("invalid key {} in the file: {e}", named.keyid)))?;
+            .decode()
+            .map_err(|e| ChainError::File(format!("invalid key {} in the file: {e}", named.keyid)))?;
         if keys.insert(named.keyid.as_str(), key).is_some() {
-            return Err(Broken::File(format!(
+            return Err(ChainError::File(format!(
                 "key {} appears more than once in the file",
                 named.keyid
             )));
@@ -311,13 +311,13 @@ pub(crate) fn open_keys(named: &[NamedKey]) -> Result<BTreeMap<&str, PublicKey>,
 }
 
 /// Checks that every key in a file signed at least one entry.
-pub(crate) fn all_used<'a>(
+pub(crate) fn check_all_keys_used<'a>(
     keys: &BTreeMap<&str, PublicKey>,
     signers: impl Iterator<Item = &'a str>,
-) -> Result<(), Broken> {
+) -> Result<(), ChainError> {
     let used: BTreeSet<&str> = signers.collect();
     match keys.keys().find(|id| !used.contains(*id)) {
-        Some(unused) => Err(Broken::File(format!(
+        Some(unused) => Err(ChainError::File(format!(
             "key {unused} is included in the file but did not sign any entry"
         ))),
         None => Ok(()),
@@ -325,12 +325,12 @@ pub(crate) fn all_used<'a>(
 }
 
 /// Checks that `key` may sign the entry after `last`.
-fn trusted(key: &str, last: Option<&ChainTail>, known: &KnownElsewhere) -> Result<(), String> {
-    if known.keys.contains(key) || last.is_some_and(|t| t.key == key) {
+fn check_entry_key(key: &str, last: Option<&ChainTail>, anchors: &TrustAnchors) -> Result<(), String> {
+    if anchors.keys.contains(key) || last.is_some_and(|t| t.next_key_id == key) {
         return Ok(());
     }
     match last {
-        None if known.keys.is_empty() => Ok(()),
+        None if anchors.keys.is_empty() => Ok(()),
         None => Err(format!(
             "signed with key {key}, which is not one of the keys passed with --key"
         )),
@@ -338,13 +338,13 @@ fn trusted(key: &str, last: Option<&ChainTail>, known: &KnownElsewhere) -> Resul
             "signed with key {key}, but the previous entry names key {} as the next signing key: either the operator lost its key, or \
              another party signed \
              this entry. If both keys belong to the operator, pass both with --key",
-            last.key
+            last.next_key_id
         )),
     }
 }
 
 /// Checks that `statement` directly follows `last` and belongs to the same store.
-fn follows(statement: &Statement, last: &ChainTail, before: &Statement) -> Result<(), String> {
+fn check_link(statement: &AttestationStatement, last: &ChainTail, previous: &AttestationStatement) -> Result<(), String> {
     if statement.sequence != last.sequence.saturating_add(1) {
         return Err(format!(
             "expected entry {} after entry {}: entries are missing, duplicated or out of order",
@@ -356,28 +356,28 @@ fn follows(statement: &Statement, last: &ChainTail, before: &Statement) -> Resul
         return Err("the hash chain is broken: the hash that this entry records for its predecessor does not match the previous entry in \
             the file".to_owned());
     }
-    let name = |s: &Statement| (s.store.namespace.clone(), s.store.name.clone());
-    if name(statement) != name(before) {
+    let name = |s: &AttestationStatement| (s.store.namespace.clone(), s.store.name.clone());
+    if name(statement) != name(previous) {
         return Err("the entry belongs to a different store than the previous entry".to_owned());
     }
     Ok(())
 }
 
 /// The position of a verified entry in its chain.
-pub(crate) struct Link<'a> {
+pub(crate) struct ChainLink<'a> {
     pub(crate) number: u64,
     pub(crate) hash: &'a str,
     pub(crate) previous: Option<&'a str>,
 }
 
 /// Checks the chain against the `head` and `since` hashes of `anchors`.
-pub(crate) fn anchored(links: &[Link<'_>], known: &KnownElsewhere) -> Result<(), Broken> {
+pub(crate) fn check_anchors(links: &[ChainLink<'_>], anchors: &TrustAnchors) -> Result<(), ChainError> {
     let (Some(first), Some(last)) = (links.first(), links.last()) else {
         return Ok(());
     };
-    if let Some(head) = known.head.as_ref().filter(|head| **head != last.hash) {
-        let inside = links.iter().find(|l| l.hash == *head);
-        return Err(Broken::File(match inside {
+    if let Some(head) = anchors.head.as_ref().filter(|head| **head != last.hash) {
+        let matching = links.iter().find(|l| l.hash == *head);
+        return Err(ChainError::File(match matching {
             Some(entry) => format!(
                 "the hash passed with --head belongs to entry {}, which is not the last entry in the file",
                 entry.number
@@ -389,10 +389,10 @@ pub(crate) fn anchored(links: &[Link<'_>], known: &KnownElsewhere) -> Result<(),
             ),
         }));
     }
-    if let Some(since) = &known.since {
-        let held = links.iter().any(|l| l.hash == *since) || first.previous == Some(since.as_str());
-        if !held {
-            return Err(Broken::File(format!(
+    if let Some(since) = &anchors.since {
+        let found = links.iter().any(|l| l.hash == *since) || first.previous == Some(since.as_str());
+        if !found {
+            return Err(ChainError::File(format!(
                 "the hash passed with --since ({since}) does not belong to any entry in the file or to the one just before entry {}: \
                  earlier entries are missing, or the file is a different chain",
                 first.number

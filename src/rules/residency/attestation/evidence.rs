@@ -5,62 +5,62 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::residency::violations::Affinity;
-use crate::residency::{NodeFacts, Permissions};
+use crate::residency::violations::NodeAffinityTerms;
+use crate::residency::{NodeFacts, ResidencyPermissions};
 use domicile_api::store_backup::RestoreRecord;
 use domicile_api::{Region, ResidencyPolicy};
 
 /// The observed state of one store.
 #[derive(Clone, Debug)]
-pub struct Evidence<'a> {
+pub struct StoreEvidence<'a> {
     /// The store's name, from which its instance names are derived.
     pub store: &'a str,
     pub deleting: bool,
     /// The policy and what it permits, or why none applies.
-    pub policy: Result<(&'a ResidencyPolicy, &'a Permissions), String>,
+    pub policy: Result<(&'a ResidencyPolicy, &'a ResidencyPermissions), String>,
     pub regions: Vec<&'a Region>,
     pub nodes: &'a [NodeFacts],
     /// The primary, as the instances report it.
     pub primary: Option<&'a str>,
     /// Whether the spec requests only one instance. Any other copy is then left over from a former
     /// standby or primary.
-    pub alone: bool,
+    pub single_instance: bool,
     /// The pod name and node name of each of the store's pods that is bound to a node.
-    pub bound: Vec<(String, String)>,
+    pub bound_pods: Vec<(String, String)>,
     /// The store's PVCs that are bound to a volume.
-    pub volumes: Vec<VolumeSeen>,
+    pub volumes: Vec<ObservedVolume>,
     /// The report or error of each instance that is bound to a node.
-    pub reports: BTreeMap<String, Result<InstanceReport, String>>,
+    pub reports: BTreeMap<String, Result<ReplicationReport, String>>,
     /// The addresses in the store's EndpointSlices.
-    pub endpoints: Vec<EndpointSeen>,
+    pub endpoints: Vec<ObservedEndpoint>,
     /// What the store was restored from.
     pub restored: Option<&'a RestoreRecord>,
 }
 
 /// A volume of the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct VolumeSeen {
+pub struct ObservedVolume {
     /// The name of the PVC.
-    pub claim: String,
+    pub pvc: String,
     /// The name of the PersistentVolume.
     pub volume: String,
     /// The volume's node affinity. `Ok(None)` if it has none, and `Err` if the volume could not be
     /// read.
-    pub affinity: Result<Option<Affinity>, String>,
+    pub affinity: Result<Option<NodeAffinityTerms>, String>,
 }
 
 /// An instance's report of its replication clients and slots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct InstanceReport {
+pub struct ReplicationReport {
     /// The names of the streaming clients. `None` on a standby, which does not report them.
-    pub streams: Option<BTreeSet<String>>,
+    pub clients: Option<BTreeSet<String>>,
     /// The physical replication slots, and whether each is active.
     pub slots: BTreeMap<String, bool>,
 }
 
 /// One address in an EndpointSlice.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct EndpointSeen {
+pub struct ObservedEndpoint {
     /// The name of the slice: `STORE-rw` or `STORE-ro`.
     pub slice: String,
     pub address: String,

@@ -7,51 +7,51 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::evidence::{EndpointSeen, Evidence, VolumeSeen};
+use super::evidence::{ObservedEndpoint, StoreEvidence, ObservedVolume};
 use super::{
-    AttestedFinding, AttestedKind, AttestedPlace, AttestedStanding, Content, Observation,
-    PolicyRef, RegionRef, Source, Unobserved, seal,
+    AttestedFinding, AttestedKind, AttestedLocation, ResidencyVerdict, AttestationContent, Observation,
+    PolicyRef, RegionRef, EvidenceSource, Unobserved, seal,
 };
-use crate::residency::violations::{Affinity, Requirement, reaching};
-use crate::residency::{NodeFacts, Permissions, Whereabouts, locate};
+use crate::residency::violations::{NodeAffinityTerms, Requirement, matching_nodes};
+use crate::residency::{NodeFacts, ResidencyPermissions, RegionMatch, locate_node};
 use domicile_api::residency_policy::Data;
 use domicile_api::{Region, ResidencyPolicy, labels, names};
 
 /// Evaluates the evidence and returns the content of an attestation.
 #[must_use]
-pub fn judge(evidence: &Evidence<'_>) -> Content {
-    let judge = Judge(evidence);
+pub fn evaluate_evidence(evidence: &StoreEvidence<'_>) -> AttestationContent {
+    let evaluator = Evaluator(evidence);
     let mut findings = Vec::new();
-    let mut unobserved = standing();
-    for (pod, node) in &evidence.bound {
-        findings.push(judge.judged(pod, |data| judge.instance(pod, node, data)));
+    let mut unobserved = out_of_scope_entries();
+    for (pod, node) in &evidence.bound_pods {
+        findings.push(evaluator.evaluate_copy(pod, |data| evaluator.instance_finding(pod, node, data)));
     }
     for volume in &evidence.volumes {
-        findings.push(judge.judged(&volume.claim, |data| judge.volume(volume, data)));
+        findings.push(evaluator.evaluate_copy(&volume.pvc, |data| evaluator.volume_finding(volume, data)));
     }
     let copies: BTreeMap<String, AttestedFinding> = findings
         .iter()
         .filter(|f| f.kind == AttestedKind::Instance)
         .map(|f| (f.name.clone(), f.clone()))
         .collect();
-    judge.channels(&copies, &mut findings, &mut unobserved);
+    evaluator.add_replication_findings(&copies, &mut findings, &mut unobserved);
     for endpoint in &evidence.endpoints {
-        findings.push(judge.endpoint(endpoint, &copies));
+        findings.push(evaluator.endpoint_finding(endpoint, &copies));
     }
     findings.sort();
     unobserved.sort();
     // An instance that could not be queried may have unknown replication clients.
-    let blind = unobserved.iter().any(|u| !u.standing);
+    let incomplete = unobserved.iter().any(|u| !u.out_of_scope);
     let worst = findings.iter().map(|f| f.verdict).max();
     let verdict =
         worst
-            .unwrap_or(AttestedStanding::Within)
-            .max(if blind || evidence.policy.is_err() {
-                AttestedStanding::Unknown
+            .unwrap_or(ResidencyVerdict::Within)
+            .max(if incomplete || evidence.policy.is_err() {
+                ResidencyVerdict::Unknown
             } else {
-                AttestedStanding::Within
+                ResidencyVerdict::Within
             });
-    Content {
+    AttestationContent {
         verdict,
         deleting: evidence.deleting,
         policy: evidence
@@ -60,7 +60,7 @@ pub fn judge(evidence: &Evidence<'_>) -> Content {
             .ok()
             .map(|(p, permissions)| policy_ref(p, permissions, evidence.regions.iter().copied())),
         not_applied: evidence.policy.as_ref().err().cloned(),
-        regions: judge.region_refs(&findings),
+        regions: evaluator.region_refs(&findings),
         findings,
         unobserved,
         restored: evidence.restored.cloned().map(Box::new),
@@ -69,18 +69,18 @@ pub fn judge(evidence: &Evidence<'_>) -> Content {
 
 fn policy_ref<'a>(
     policy: &ResidencyPolicy,
-    permissions: &Permissions,
+    permissions: &ResidencyPermissions,
     regions: impl IntoIterator<Item = &'a Region>,
 ) -> PolicyRef {
     PolicyRef {
-        name: permissions.policy().to_owned(),
+        name: permissions.policy_name().to_owned(),
         uid: policy.metadata.uid.clone().unwrap_or_default(),
         generation: policy.metadata.generation.unwrap_or_default(),
-        spec_digest: seal::digest(&policy.spec),
+        spec_digest: seal::json_digest(&policy.spec),
         basis: policy.spec.basis,
         citation: policy.spec.citation.clone().unwrap_or_default(),
         permits: permissions
-            .published(regions)
+            .resolved_permits(regions)
             .into_iter()
             .map(Into::into)
             .collect(),
@@ -89,11 +89,11 @@ fn policy_ref<'a>(
 
 /// Returns what this version never observes. Every full entry lists these, so that readers do not
 /// mistake silence for absence.
-fn standing() -> Vec<Unobserved> {
+fn out_of_scope_entries() -> Vec<Unobserved> {
     let snapshots = "Domicile does not create volume snapshots and does not check for snapshots created by other tools";
     let backups = "Domicile writes backups only to buckets in regions that the residency policy permits (see the BackedUp condition); \
          backups made by other tools are not checked";
-    let of_workflows = "not covered by this attestation: these pods process personal data, and the Resident condition of each \
+    let workflow_pods = "not covered by this attestation: these pods process personal data, and the Resident condition of each \
          RightsWorkflow reports whether they comply with its residency policy";
     [
         (
@@ -114,119 +114,119 @@ fn standing() -> Vec<Unobserved> {
         ),
         (AttestedKind::Snapshot, snapshots),
         (AttestedKind::Backup, backups),
-        (AttestedKind::Worker, of_workflows),
-        (AttestedKind::Gateway, of_workflows),
+        (AttestedKind::Worker, workflow_pods),
+        (AttestedKind::Gateway, workflow_pods),
         (
             AttestedKind::Sink,
             "Domicile cannot determine where the cluster sends pod logs and metrics; it writes no personal data to them",
         ),
     ]
-    .map(|(kind, why)| Unobserved {
+    .map(|(kind, reason)| Unobserved {
         kind,
         subject: None,
-        why: why.to_owned(),
-        standing: true,
+        reason: reason.to_owned(),
+        out_of_scope: true,
     })
     .into()
 }
 
-struct Judge<'a>(&'a Evidence<'a>);
+struct Evaluator<'a>(&'a StoreEvidence<'a>);
 
-impl Judge<'_> {
+impl Evaluator<'_> {
     /// Evaluates a copy in its current role. In a store that was scaled down to one instance, a
     /// leftover copy may also qualify as the former primary.
-    fn judged(&self, name: &str, judge: impl Fn(Data) -> AttestedFinding) -> AttestedFinding {
+    fn evaluate_copy(&self, name: &str, evaluate_as: impl Fn(Data) -> AttestedFinding) -> AttestedFinding {
         if self.0.primary == Some(name) {
-            return judge(Data::Primary);
+            return evaluate_as(Data::Primary);
         }
-        let outside = |f: &AttestedFinding| f.verdict == AttestedStanding::Outside;
-        let standby = judge(Data::Standby);
-        if self.0.alone && outside(&standby) {
-            let primary = judge(Data::Primary);
-            if !outside(&primary) {
+        let is_outside = |f: &AttestedFinding| f.verdict == ResidencyVerdict::Outside;
+        let standby = evaluate_as(Data::Standby);
+        if self.0.single_instance && is_outside(&standby) {
+            let primary = evaluate_as(Data::Primary);
+            if !is_outside(&primary) {
                 return primary;
             }
         }
         standby
     }
 
-    fn permitted(&self, data: Data, region: &str) -> (AttestedStanding, Option<String>) {
+    fn region_verdict(&self, data: Data, region: &str) -> (ResidencyVerdict, Option<String>) {
         match &self.0.policy {
-            Ok((_, permissions)) => AttestedStanding::of(permissions.check(data, region)),
-            Err(why) => (AttestedStanding::Unknown, Some(why.clone())),
+            Ok((_, permissions)) => ResidencyVerdict::from_check(permissions.check(data, region)),
+            Err(reason) => (ResidencyVerdict::Unknown, Some(reason.clone())),
         }
     }
 
-    fn instance(&self, pod: &str, node_name: &str, data: Data) -> AttestedFinding {
+    fn instance_finding(&self, pod: &str, node_name: &str, data: Data) -> AttestedFinding {
         let mut observed = vec![Observation {
-            by: Source::PodBinding,
-            of: format!("pod {pod}"),
-            says: format!("node {node_name}"),
+            source: EvidenceSource::PodBinding,
+            object: format!("pod {pod}"),
+            value: format!("node {node_name}"),
         }];
-        let mut place = AttestedPlace {
+        let mut location = AttestedLocation {
             node: Some(node_name.to_owned()),
-            ..AttestedPlace::default()
+            ..AttestedLocation::default()
         };
-        let (verdict, because) = match self.0.nodes.iter().find(|n| n.name == node_name) {
+        let (verdict, reason) = match self.0.nodes.iter().find(|n| n.name == node_name) {
             None => (
-                AttestedStanding::Unknown,
+                ResidencyVerdict::Unknown,
                 Some(format!(
                     "node {node_name} was not found in the Kubernetes API"
                 )),
             ),
             Some(node) => {
-                observed.extend(self.witnesses(node));
-                place.zone = node.labels.get(labels::NODE_ZONE).cloned();
-                let (region, verdict, because) = self.on(node, data);
-                place.region = region;
-                (verdict, because)
+                observed.extend(self.location_signals(node));
+                location.zone = node.labels.get(labels::NODE_ZONE).cloned();
+                let (region, verdict, reason) = self.node_verdict(node, data);
+                location.region = region;
+                (verdict, reason)
             }
         };
         AttestedFinding {
             kind: AttestedKind::Instance,
             name: pod.to_owned(),
             data: Some(data),
-            place,
+            place: location,
             observed,
             verdict,
-            because,
+            reason,
         }
     }
 
-    fn whereabouts(&self, node: &NodeFacts) -> Whereabouts {
-        locate(node, self.0.regions.iter().copied())
+    fn node_region(&self, node: &NodeFacts) -> RegionMatch {
+        locate_node(node, self.0.regions.iter().copied())
     }
 
     /// Returns the node's region, whether `data` is permitted there, and the reason if it is not.
-    fn on(
+    fn node_verdict(
         &self,
         node: &NodeFacts,
         data: Data,
-    ) -> (Option<String>, AttestedStanding, Option<String>) {
-        match self.whereabouts(node) {
-            Whereabouts::In(region) => {
-                let (verdict, because) = self.permitted(data, &region);
-                (Some(region), verdict, because)
+    ) -> (Option<String>, ResidencyVerdict, Option<String>) {
+        match self.node_region(node) {
+            RegionMatch::Unique(region) => {
+                let (verdict, reason) = self.region_verdict(data, &region);
+                (Some(region), verdict, reason)
             }
-            Whereabouts::Unclaimed => {
-                let words = format!("node {} matches no Region", node.name);
-                (None, AttestedStanding::Outside, Some(words))
+            RegionMatch::Unmatched => {
+                let message = format!("node {} matches no Region", node.name);
+                (None, ResidencyVerdict::Outside, Some(message))
             }
-            Whereabouts::Disputed(regions) => {
-                let words = format!(
+            RegionMatch::Ambiguous(regions) => {
+                let message = format!(
                     "node {} matches more than one Region ({})",
                     node.name,
                     regions.join(", ")
                 );
-                (None, AttestedStanding::Outside, Some(words))
+                (None, ResidencyVerdict::Outside, Some(message))
             }
         }
     }
 
     /// Returns the node's values for the location signals of its Region. For a node in no Region,
     /// returns the commonly used signals.
-    fn witnesses(&self, node: &NodeFacts) -> Vec<Observation> {
-        let region = self.whereabouts(node).region().map(str::to_owned);
+    fn location_signals(&self, node: &NodeFacts) -> Vec<Observation> {
+        let region = self.node_region(node).region().map(str::to_owned);
         let spec = region.and_then(|name| {
             let found = self
                 .0
@@ -237,10 +237,10 @@ impl Judge<'_> {
         });
         let mut keys: BTreeSet<&str> = [labels::NODE_ZONE].into();
         match spec {
-            Some(witnesses) => {
-                let all = witnesses.labels.keys();
+            Some(signals) => {
+                let label_keys = signals.labels.keys();
                 keys.extend(
-                    all.chain(witnesses.except_labels.keys())
+                    label_keys.chain(signals.except_labels.keys())
                         .map(String::as_str),
                 );
             }
@@ -252,103 +252,103 @@ impl Judge<'_> {
             .is_none_or(|s| s.provider_id_prefix.is_some())
             .then_some(node.provider_id.as_ref())
             .flatten();
-        let mut seen: Vec<(Source, String)> = keys
+        let mut observations: Vec<(EvidenceSource, String)> = keys
             .into_iter()
             .filter_map(label)
-            .map(|says| (Source::NodeLabel, says))
+            .map(|value| (EvidenceSource::NodeLabel, value))
             .collect();
-        seen.extend(label(labels::NODE_REGION).map(|says| (Source::NodeStamp, says)));
-        seen.extend(provider.map(|id| (Source::ProviderId, id.clone())));
-        seen.into_iter()
-            .map(|(by, says)| Observation {
-                by,
-                of: format!("node {}", node.name),
-                says,
+        observations.extend(label(labels::NODE_REGION).map(|value| (EvidenceSource::NodeStamp, value)));
+        observations.extend(provider.map(|id| (EvidenceSource::ProviderId, id.clone())));
+        observations.into_iter()
+            .map(|(source, value)| Observation {
+                source,
+                object: format!("node {}", node.name),
+                value,
             })
             .collect()
     }
 
-    fn volume(&self, seen: &VolumeSeen, data: Data) -> AttestedFinding {
-        let of = format!("volume {}", seen.volume);
+    fn volume_finding(&self, volume: &ObservedVolume, data: Data) -> AttestedFinding {
+        let object = format!("volume {}", volume.volume);
         let mut observed = vec![Observation {
-            by: Source::VolumeClaim,
-            of: format!("claim {}", seen.claim),
-            says: of.clone(),
+            source: EvidenceSource::VolumeClaim,
+            object: format!("claim {}", volume.pvc),
+            value: object.clone(),
         }];
-        let mut place = AttestedPlace::default();
-        let (verdict, because) = match &seen.affinity {
-            Err(why) => (AttestedStanding::Unknown, Some(why.clone())),
+        let mut location = AttestedLocation::default();
+        let (verdict, reason) = match &volume.affinity {
+            Err(error) => (ResidencyVerdict::Unknown, Some(error.clone())),
             Ok(None) => {
-                let words = "the location of the volume is unknown because it has no node affinity";
-                (AttestedStanding::Unknown, Some(words.to_owned()))
+                let descriptions = "the location of the volume is unknown because it has no node affinity";
+                (ResidencyVerdict::Unknown, Some(descriptions.to_owned()))
             }
             Ok(Some(terms)) => {
-                let words: Vec<String> = terms
+                let descriptions: Vec<String> = terms
                     .iter()
-                    .map(|t| t.iter().map(Requirement::words).collect::<Vec<_>>())
+                    .map(|t| t.iter().map(Requirement::describe).collect::<Vec<_>>())
                     .map(|t| t.join(" and "))
                     .collect();
                 observed.push(Observation {
-                    by: Source::VolumeAffinity,
-                    of,
-                    says: words.join(", or "),
+                    source: EvidenceSource::VolumeAffinity,
+                    object,
+                    value: descriptions.join(", or "),
                 });
-                self.reachable(terms, data, &mut place, &mut observed)
+                self.affinity_verdict(terms, data, &mut location, &mut observed)
             }
         };
         AttestedFinding {
             kind: AttestedKind::Volume,
-            name: seen.claim.clone(),
+            name: volume.pvc.clone(),
             data: Some(data),
-            place,
+            place: location,
             observed,
             verdict,
-            because,
+            reason,
         }
     }
 
     /// Returns the worst verdict among the nodes that can reach a volume, and fills in the location
     /// that they share.
-    fn reachable(
+    fn affinity_verdict(
         &self,
-        terms: &Affinity,
+        terms: &NodeAffinityTerms,
         data: Data,
-        place: &mut AttestedPlace,
+        location: &mut AttestedLocation,
         observed: &mut Vec<Observation>,
-    ) -> (AttestedStanding, Option<String>) {
-        let Some(nodes) = reaching(terms, self.0.nodes) else {
-            let words = "the volume's node affinity uses an unsupported operator";
-            return (AttestedStanding::Unknown, Some(words.to_owned()));
+    ) -> (ResidencyVerdict, Option<String>) {
+        let Some(nodes) = matching_nodes(terms, self.0.nodes) else {
+            let message = "the volume's node affinity uses an unsupported operator";
+            return (ResidencyVerdict::Unknown, Some(message.to_owned()));
         };
-        let all: Vec<_> = nodes.iter().map(|n| self.on(n, data)).collect();
-        let regions: BTreeSet<Option<String>> = all.iter().map(|(r, _, _)| r.clone()).collect();
+        let verdicts: Vec<_> = nodes.iter().map(|n| self.node_verdict(n, data)).collect();
+        let regions: BTreeSet<Option<String>> = verdicts.iter().map(|(r, _, _)| r.clone()).collect();
         if let [node] = nodes[..] {
-            place.node = Some(node.name.clone());
-            observed.extend(self.witnesses(node));
+            location.node = Some(node.name.clone());
+            observed.extend(self.location_signals(node));
         }
         if let (1, Some(Some(region))) = (regions.len(), regions.first()) {
-            place.region = Some(region.clone());
+            location.region = Some(region.clone());
         }
         let zones: BTreeSet<_> = nodes
             .iter()
             .map(|n| n.labels.get(labels::NODE_ZONE))
             .collect();
         if let (1, Some(Some(zone))) = (zones.len(), zones.first()) {
-            place.zone = Some((*zone).clone());
+            location.zone = Some((*zone).clone());
         }
-        let worst = all.into_iter().max_by_key(|(_, verdict, _)| *verdict);
+        let worst = verdicts.into_iter().max_by_key(|(_, verdict, _)| *verdict);
         match worst {
             None => {
-                let words = "no node currently matches the volume's node affinity";
-                (AttestedStanding::Unknown, Some(words.to_owned()))
+                let message = "no node currently matches the volume's node affinity";
+                (ResidencyVerdict::Unknown, Some(message.to_owned()))
             }
-            Some((_, verdict, because)) => (verdict, because),
+            Some((_, verdict, reason)) => (verdict, reason),
         }
     }
 
     /// Adds a finding for each replication client and slot, and records the reports that are
     /// missing.
-    fn channels(
+    fn add_replication_findings(
         &self,
         copies: &BTreeMap<String, AttestedFinding>,
         findings: &mut Vec<AttestedFinding>,
@@ -356,59 +356,59 @@ impl Judge<'_> {
     ) {
         for (instance, report) in &self.0.reports {
             let is_primary = self.0.primary == Some(instance.as_str());
-            let missing = |kind, why: &str| Unobserved {
+            let missing = |kind, reason: &str| Unobserved {
                 kind,
                 subject: Some(instance.clone()),
-                why: why.to_owned(),
-                standing: false,
+                reason: reason.to_owned(),
+                out_of_scope: false,
             };
             match report {
-                Err(why) => {
-                    unobserved.push(missing(AttestedKind::ReplicationSlot, why));
+                Err(reason) => {
+                    unobserved.push(missing(AttestedKind::ReplicationSlot, reason));
                     if is_primary {
-                        unobserved.push(missing(AttestedKind::Standby, why));
+                        unobserved.push(missing(AttestedKind::Standby, reason));
                     }
                 }
                 Ok(report) => {
-                    if is_primary && report.streams.is_none() {
-                        let why = "the primary does not report its replication clients because its promotion has not completed";
-                        unobserved.push(missing(AttestedKind::Standby, why));
+                    if is_primary && report.clients.is_none() {
+                        let reason = "the primary does not report its replication clients because its promotion has not completed";
+                        unobserved.push(missing(AttestedKind::Standby, reason));
                     }
-                    for name in report.streams.iter().flatten() {
-                        findings.push(self.standby(instance, name, copies));
+                    for name in report.clients.iter().flatten() {
+                        findings.push(self.standby_finding(instance, name, copies));
                     }
                     for (slot, active) in &report.slots {
-                        findings.push(self.slot(instance, slot, *active, copies));
+                        findings.push(self.slot_finding(instance, slot, *active, copies));
                     }
                 }
             }
         }
     }
 
-    fn standby(
+    fn standby_finding(
         &self,
         from: &str,
         name: &str,
         copies: &BTreeMap<String, AttestedFinding>,
     ) -> AttestedFinding {
-        let ours = names::slot(self.0.store, name).is_some();
-        let shown = if ours {
+        let is_own_instance = names::slot(self.0.store, name).is_some();
+        let display_name = if is_own_instance {
             name.to_owned()
         } else {
-            stranger(name)
+            pseudonym(name)
         };
         let observed = vec![Observation {
-            by: Source::PgStatReplication,
-            of: from.to_owned(),
-            says: format!("{shown} is streaming"),
+            source: EvidenceSource::PgStatReplication,
+            object: from.to_owned(),
+            value: format!("{display_name} is streaming"),
         }];
-        let name = format!("{from} to {shown}");
-        channel(AttestedKind::Standby, name, &shown, ours, observed, copies)
+        let name = format!("{from} to {display_name}");
+        channel_finding(AttestedKind::Standby, name, &display_name, is_own_instance, observed, copies)
     }
 
-    fn slot(
+    fn slot_finding(
         &self,
-        on: &str,
+        instance: &str,
         slot: &str,
         active: bool,
         copies: &BTreeMap<String, AttestedFinding>,
@@ -417,27 +417,27 @@ impl Judge<'_> {
             .keys()
             .find(|name| names::replication_slot(name) == slot)
             .cloned()
-            .or_else(|| self.owner_by_name(slot));
-        let archive = slot == names::ARCHIVE_SLOT;
-        let shown = match &owner {
+            .or_else(|| self.slot_owner(slot));
+        let is_archive_slot = slot == names::ARCHIVE_SLOT;
+        let display_name = match &owner {
             Some(owner) => names::replication_slot(owner),
-            None if archive => slot.to_owned(),
-            None => stranger(slot),
+            None if is_archive_slot => slot.to_owned(),
+            None => pseudonym(slot),
         };
-        let use_words = if active { "active" } else { "inactive" };
+        let state = if active { "active" } else { "inactive" };
         let observed = vec![Observation {
-            by: Source::PgReplicationSlots,
-            of: on.to_owned(),
-            says: format!("{shown} is {use_words}"),
+            source: EvidenceSource::PgReplicationSlots,
+            object: instance.to_owned(),
+            value: format!("{display_name} is {state}"),
         }];
-        let name = format!("{shown} on {on}");
-        let (verdict, because) = match &owner {
+        let name = format!("{display_name} on {instance}");
+        let (verdict, reason) = match &owner {
             // The slot is inactive and its instance has no pod, so no data flows.
             Some(owner) if !active && !copies.contains_key(owner) => {
-                (AttestedStanding::Within, None)
+                (ResidencyVerdict::Within, None)
             }
             Some(owner) => {
-                return channel(
+                return channel_finding(
                     AttestedKind::ReplicationSlot,
                     name,
                     owner,
@@ -448,54 +448,54 @@ impl Judge<'_> {
             }
             // The archive slot only retains WAL until it is archived. Any client that streams from
             // it is unauthorized.
-            None if archive && !active => (AttestedStanding::Within, None),
+            None if is_archive_slot && !active => (ResidencyVerdict::Within, None),
             None => {
-                let words = "the slot does not belong to any of the store's instances, so the location of its consumer is unknown";
+                let message = "the slot does not belong to any of the store's instances, so the location of its consumer is unknown";
                 let verdict = if active {
-                    AttestedStanding::Outside
+                    ResidencyVerdict::Outside
                 } else {
-                    AttestedStanding::Unknown
+                    ResidencyVerdict::Unknown
                 };
-                (verdict, Some(words.to_owned()))
+                (verdict, Some(message.to_owned()))
             }
         };
         AttestedFinding {
             kind: AttestedKind::ReplicationSlot,
             name,
             data: None,
-            place: AttestedPlace {
+            place: AttestedLocation {
                 leads_to: owner,
-                ..AttestedPlace::default()
+                ..AttestedLocation::default()
             },
             observed,
             verdict,
-            because,
+            reason,
         }
     }
 
     /// Returns the name of the instance that a slot belongs to, whether or not the instance is
     /// running.
-    fn owner_by_name(&self, slot: &str) -> Option<String> {
+    fn slot_owner(&self, slot: &str) -> Option<String> {
         let prefix = names::replication_slot(self.0.store);
         let number = slot.strip_prefix(&prefix)?.strip_prefix('_')?;
         let name = format!("{}-{number}", self.0.store);
         names::slot(self.0.store, &name).map(|_| name)
     }
 
-    fn endpoint(
+    fn endpoint_finding(
         &self,
-        seen: &EndpointSeen,
+        endpoint: &ObservedEndpoint,
         copies: &BTreeMap<String, AttestedFinding>,
     ) -> AttestedFinding {
-        let shown = seen.pod.clone().unwrap_or_else(|| stranger(&seen.address));
+        let display_name = endpoint.pod.clone().unwrap_or_else(|| pseudonym(&endpoint.address));
         let observed = vec![Observation {
-            by: Source::EndpointSlice,
-            of: format!("EndpointSlice {}", seen.slice),
-            says: shown.clone(),
+            source: EvidenceSource::EndpointSlice,
+            object: format!("EndpointSlice {}", endpoint.slice),
+            value: display_name.clone(),
         }];
-        let name = format!("{} to {shown}", seen.slice);
-        let ours = seen.pod.is_some();
-        channel(AttestedKind::Endpoint, name, &shown, ours, observed, copies)
+        let name = format!("{} to {display_name}", endpoint.slice);
+        let is_own_instance = endpoint.pod.is_some();
+        channel_finding(AttestedKind::Endpoint, name, &display_name, is_own_instance, observed, copies)
     }
 
     /// Returns the Regions that are permitted or contain a finding, sorted by name.
@@ -512,7 +512,7 @@ impl Judge<'_> {
                     .any(|data| permissions.permits(data, name))
             })
         };
-        let mut all: Vec<RegionRef> = self
+        let mut refs: Vec<RegionRef> = self
             .0
             .regions
             .iter()
@@ -522,38 +522,38 @@ impl Judge<'_> {
                     name: name.to_owned(),
                     uid: r.metadata.uid.clone().unwrap_or_default(),
                     generation: r.metadata.generation.unwrap_or_default(),
-                    spec_digest: seal::digest(&r.spec),
+                    spec_digest: seal::json_digest(&r.spec),
                     jurisdictions: r.spec.jurisdictions.clone(),
                 })
             })
             .collect();
-        all.sort_by(|a, b| a.name.cmp(&b.name));
-        all
+        refs.sort_by(|a, b| a.name.cmp(&b.name));
+        refs
     }
 }
 
 /// Builds the finding for a channel, which inherits the verdict of its destination copy.
-fn channel(
+fn channel_finding(
     kind: AttestedKind,
     name: String,
-    to: &str,
-    ours: bool,
+    destination: &str,
+    is_own_instance: bool,
     observed: Vec<Observation>,
     copies: &BTreeMap<String, AttestedFinding>,
 ) -> AttestedFinding {
-    let copy = copies.get(to);
-    let (verdict, because) = match copy {
-        Some(copy) => (copy.verdict, copy.because.clone()),
-        None if ours => (
-            AttestedStanding::Unknown,
+    let copy = copies.get(destination);
+    let (verdict, reason) = match copy {
+        Some(copy) => (copy.verdict, copy.reason.clone()),
+        None if is_own_instance => (
+            ResidencyVerdict::Unknown,
             Some(format!(
-                "the location of {to} is unknown because its pod was not found on any node"
+                "the location of {destination} is unknown because its pod was not found on any node"
             )),
         ),
         None => (
-            AttestedStanding::Outside,
+            ResidencyVerdict::Outside,
             Some(format!(
-                "{to} is not one of the store's instances, so its location is unknown"
+                "{destination} is not one of the store's instances, so its location is unknown"
             )),
         ),
     };
@@ -561,18 +561,18 @@ fn channel(
         kind,
         name,
         data: None,
-        place: AttestedPlace {
-            leads_to: Some(to.to_owned()),
+        place: AttestedLocation {
+            leads_to: Some(destination.to_owned()),
             ..copy.map(|c| c.place.clone()).unwrap_or_default()
         },
         observed,
         verdict,
-        because,
+        reason,
     }
 }
 
 /// Returns a stable pseudonym for a name that Domicile did not assign, because such a name may be
 /// personal data.
-fn stranger(name: &str) -> String {
-    format!("stranger-{}", &seal::digest(&name)[..12])
+fn pseudonym(name: &str) -> String {
+    format!("stranger-{}", &seal::json_digest(&name)[..12])
 }

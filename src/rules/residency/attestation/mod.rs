@@ -19,14 +19,14 @@ use std::fmt;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::permissions::RegionRefusal;
+use super::permissions::RegionNotPermittedError;
 use domicile_api::residency_policy::{Basis, Data, ResolvedPermit};
 use domicile_api::store_backup::RestoreRecord;
 
 /// One entry of a store's attestation chain. The signature covers the bytes of its JSON.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Statement {
+pub struct AttestationStatement {
     /// The position in the store's chain, starting at 1.
     pub sequence: u64,
     /// The [`signing::Envelope::hash`] of the previous entry. `None` if there is no previous entry
@@ -47,7 +47,7 @@ pub struct Statement {
     /// Announces the key that signs the next entry, during a key rotation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub introduces: Option<seal::NamedKey>,
-    pub content: Body,
+    pub content: StatementBody,
 }
 
 /// Identifies a store to readers who have only the document.
@@ -63,8 +63,8 @@ pub struct StoreRef {
 /// The observed content, either in full or as a reference to an earlier entry.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Body {
-    Full(Box<Content>),
+pub enum StatementBody {
+    Full(Box<AttestationContent>),
     /// The content is identical to that of the referenced entry.
     Same(EntryRef),
 }
@@ -82,9 +82,9 @@ pub struct EntryRef {
 /// changed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Content {
+pub struct AttestationContent {
     /// The overall verdict on whether the store's data is where the policy permits.
-    pub verdict: AttestedStanding,
+    pub verdict: ResidencyVerdict,
     /// Whether the store is being deleted. Set in the final entry of a chain.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub deleting: bool,
@@ -121,19 +121,19 @@ pub struct PolicyRef {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub citation: String,
     /// The permitted regions, with jurisdictions resolved.
-    pub permits: Vec<Permitted>,
+    pub permits: Vec<PermittedRegions>,
 }
 
 /// The regions in which one kind of data is permitted.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Permitted {
+pub struct PermittedRegions {
     pub data: Data,
     /// Region names, sorted.
     pub regions: Vec<String>,
 }
 
-impl From<ResolvedPermit> for Permitted {
+impl From<ResolvedPermit> for PermittedRegions {
     fn from(permit: ResolvedPermit) -> Self {
         Self {
             data: permit.data,
@@ -167,20 +167,20 @@ pub struct AttestedFinding {
     /// its destination.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<Data>,
-    pub place: AttestedPlace,
+    pub place: AttestedLocation,
     /// The evidence for the location.
     pub observed: Vec<Observation>,
     /// Whether the policy permits that location.
-    pub verdict: AttestedStanding,
+    pub verdict: ResidencyVerdict,
     /// The explanation of an `Outside` or `Unknown` verdict.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub because: Option<String>,
+    #[serde(rename = "because")] pub reason: Option<String>,
 }
 
 /// The observed location of a finding. All fields are `None` if it could not be determined.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct AttestedPlace {
+pub struct AttestedLocation {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
     /// Set only if all of the Region's location signals match.
@@ -252,26 +252,26 @@ impl fmt::Display for AttestedKind {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Observation {
-    pub by: Source,
+    #[serde(rename = "by")] pub source: EvidenceSource,
     /// The object that was read, such as "node w1".
-    pub of: String,
+    #[serde(rename = "of")] pub object: String,
     /// The observed value.
-    pub says: String,
+    #[serde(rename = "says")] pub value: String,
 }
 
 impl fmt::Display for Observation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { by, of, says } = self;
-        match by {
-            Source::PodBinding => write!(f, "{of} is bound to {says}"),
-            Source::NodeLabel => write!(f, "label {says} of {of}"),
-            Source::NodeStamp => write!(f, "verified region label {says} of {of}"),
-            Source::ProviderId => write!(f, "providerID {says} of {of}"),
-            Source::VolumeAffinity => write!(f, "node affinity {says} of {of}"),
-            Source::VolumeClaim => write!(f, "{of} is bound to {says}"),
-            Source::PgStatReplication => write!(f, "pg_stat_replication of {of}: {says}"),
-            Source::PgReplicationSlots => write!(f, "pg_replication_slots of {of}: {says}"),
-            Source::EndpointSlice => write!(f, "{of} points to {says}"),
+        let Self { source, object, value } = self;
+        match source {
+            EvidenceSource::PodBinding => write!(f, "{object} is bound to {value}"),
+            EvidenceSource::NodeLabel => write!(f, "label {value} of {object}"),
+            EvidenceSource::NodeStamp => write!(f, "verified region label {value} of {object}"),
+            EvidenceSource::ProviderId => write!(f, "providerID {value} of {object}"),
+            EvidenceSource::VolumeAffinity => write!(f, "node affinity {value} of {object}"),
+            EvidenceSource::VolumeClaim => write!(f, "{object} is bound to {value}"),
+            EvidenceSource::PgStatReplication => write!(f, "pg_stat_replication of {object}: {value}"),
+            EvidenceSource::PgReplicationSlots => write!(f, "pg_replication_slots of {object}: {value}"),
+            EvidenceSource::EndpointSlice => write!(f, "{object} points to {value}"),
         }
     }
 }
@@ -279,7 +279,7 @@ impl fmt::Display for Observation {
 /// A source of evidence. An instance's own report is fetched over plain HTTP from the pod address
 /// that the API server provides, and is not signed by the instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Source {
+pub enum EvidenceSource {
     /// `spec.nodeName` of a pod.
     PodBinding,
     /// A node label that a Region uses as a location signal, or the zone label.
@@ -309,15 +309,15 @@ pub struct Unobserved {
     /// The affected instance. `None` if the entry applies to the whole kind.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<String>,
-    pub why: String,
+    #[serde(rename = "why")] pub reason: String,
     /// Whether this version of Domicile never observes this kind. If `false`, an observation
     /// failed, and the verdict is at best `Unknown`.
-    pub standing: bool,
+    #[serde(rename = "standing")] pub out_of_scope: bool,
 }
 
 /// Whether data is in a permitted location. Ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum AttestedStanding {
+pub enum ResidencyVerdict {
     /// The policy permits the location.
     Within,
     /// The location could not be determined.
@@ -326,7 +326,7 @@ pub enum AttestedStanding {
     Outside,
 }
 
-impl fmt::Display for AttestedStanding {
+impl fmt::Display for ResidencyVerdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
             Self::Within => "within",
@@ -336,12 +336,12 @@ impl fmt::Display for AttestedStanding {
     }
 }
 
-impl AttestedStanding {
+impl ResidencyVerdict {
     /// Converts the result of a permission check into a verdict and its reason.
-    fn of(refused: Result<(), Box<RegionRefusal>>) -> (Self, Option<String>) {
-        match refused {
+    fn from_check(result: Result<(), Box<RegionNotPermittedError>>) -> (Self, Option<String>) {
+        match result {
             Ok(()) => (Self::Within, None),
-            Err(refusal) => (Self::Outside, Some(refusal.to_string())),
+            Err(error) => (Self::Outside, Some(error.to_string())),
         }
     }
 }

@@ -16,36 +16,36 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::Statement;
+use super::AttestationStatement;
 
 /// The DSSE `payloadType` of an attestation.
 pub const PAYLOAD_TYPE: &str = "application/vnd.domicile.attestation.v1+json";
 
 /// The bytes that precede the 32-byte Ed25519 key in a `SubjectPublicKeyInfo` (RFC 8410).
-const SPKI: [u8; 12] = [
+const SPKI_PREFIX: [u8; 12] = [
     0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00,
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SealError {
+pub enum SigningError {
     #[error("not a valid Ed25519 {0}")]
-    Key(&'static str),
+    InvalidKey(&'static str),
     #[error("malformed DSSE envelope: {0}")]
-    Envelope(String),
-    #[error("the entry is signed with key {named}, but key {expected} was expected")]
-    OtherKey {
-        named: String,
+    MalformedEnvelope(String),
+    #[error("the entry is signed with key {actual}, but key {expected} was expected")]
+    KeyMismatch {
+        actual: String,
         expected: String,
     },
     #[error(
         "the signature does not match the entry: the entry was modified, or it was signed with a different key"
     )]
-    Signature,
+    InvalidSignature,
     /// The payload could not be serialized or parsed, or is inconsistent with the chain.
     #[error(
         "failed to read the signed entry, which may have been written by a newer version of Domicile: {0}"
     )]
-    Statement(String),
+    InvalidPayload(String),
 }
 
 /// An Ed25519 public key.
@@ -67,14 +67,14 @@ impl PublicKey {
     }
 
     fn der(&self) -> Vec<u8> {
-        [&SPKI[..], &self.0[..]].concat()
+        [&SPKI_PREFIX[..], &self.0[..]].concat()
     }
 
-    fn from_der(der: &[u8]) -> Result<Self, SealError> {
-        der.strip_prefix(&SPKI[..])
+    fn from_der(der: &[u8]) -> Result<Self, SigningError> {
+        der.strip_prefix(&SPKI_PREFIX[..])
             .and_then(|raw| raw.try_into().ok())
             .map(Self)
-            .ok_or(SealError::Key("public key"))
+            .ok_or(SigningError::InvalidKey("public key"))
     }
 
     #[must_use]
@@ -86,10 +86,10 @@ impl PublicKey {
     }
 
     /// Parses an Ed25519 public key from PEM.
-    pub fn from_pem(text: &str) -> Result<Self, SealError> {
-        let pem = pem::parse(text).map_err(|_| SealError::Key("public key in PEM format"))?;
+    pub fn from_pem(text: &str) -> Result<Self, SigningError> {
+        let pem = pem::parse(text).map_err(|_| SigningError::InvalidKey("public key in PEM format"))?;
         if pem.tag() != "PUBLIC KEY" {
-            return Err(SealError::Key("public key in PEM format"));
+            return Err(SigningError::InvalidKey("public key in PEM format"));
         }
         Self::from_der(pem.contents())
     }
@@ -116,16 +116,16 @@ impl From<&PublicKey> for NamedKey {
 
 impl NamedKey {
     /// Decodes the key. Fails if it is not an Ed25519 key or does not match `keyid`.
-    pub fn open(&self) -> Result<PublicKey, SealError> {
+    pub fn decode(&self) -> Result<PublicKey, SigningError> {
         let der = STANDARD
             .decode(&self.public_key)
-            .map_err(|_| SealError::Key("public key"))?;
+            .map_err(|_| SigningError::InvalidKey("public key"))?;
         let key = PublicKey::from_der(&der)?;
         if key.id() == self.keyid {
             Ok(key)
         } else {
-            Err(SealError::OtherKey {
-                named: self.keyid.clone(),
+            Err(SigningError::KeyMismatch {
+                actual: self.keyid.clone(),
                 expected: key.id(),
             })
         }
@@ -142,7 +142,7 @@ impl SigningKey {
         clippy::unwrap_used,
         reason = "a test that can't go on should say so and stop"
     )]
-    pub(crate) fn of_seed(seed: u8) -> Self {
+    pub(crate) fn from_seed(seed: u8) -> Self {
         let mut der = vec![
             0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22,
             0x04, 0x20,
@@ -153,39 +153,39 @@ impl SigningKey {
 
     /// Parses a PKCS #8 PEM key, as written by `openssl genpkey -algorithm ed25519`. The error
     /// never includes the input.
-    pub fn from_pem(text: &str) -> Result<Self, SealError> {
-        let wrong = SealError::Key("private key in PEM format (PKCS #8)");
-        let pem = pem::parse(text).map_err(|_| wrong.clone())?;
+    pub fn from_pem(text: &str) -> Result<Self, SigningError> {
+        let error = SigningError::InvalidKey("private key in PEM format (PKCS #8)");
+        let pem = pem::parse(text).map_err(|_| error.clone())?;
         if pem.tag() != "PRIVATE KEY" {
-            return Err(wrong);
+            return Err(error);
         }
         // OpenSSL omits the public key, so it must be derived.
         Ed25519KeyPair::from_pkcs8_maybe_unchecked(pem.contents())
             .map(Self)
-            .map_err(|_| wrong)
+            .map_err(|_| error)
     }
 
     #[must_use]
-    pub fn public(&self) -> PublicKey {
+    pub fn public_key(&self) -> PublicKey {
         let mut raw = [0; 32];
         raw.copy_from_slice(self.0.public_key().as_ref());
         PublicKey(raw)
     }
 
     /// Signs an attestation.
-    pub fn sign(&self, statement: &Statement) -> Result<Envelope, SealError> {
+    pub fn sign(&self, statement: &AttestationStatement) -> Result<Envelope, SigningError> {
         self.sign_as(PAYLOAD_TYPE, statement)
     }
 
     /// Signs the JSON of `value` with the given payload type.
-    pub fn sign_as(&self, kind: &str, what: &impl Serialize) -> Result<Envelope, SealError> {
-        let payload = serde_json::to_vec(what).map_err(|e| SealError::Statement(e.to_string()))?;
-        let signature = self.0.sign(&pae(kind, &payload));
+    pub fn sign_as(&self, payload_type: &str, value: &impl Serialize) -> Result<Envelope, SigningError> {
+        let payload = serde_json::to_vec(value).map_err(|e| SigningError::InvalidPayload(e.to_string()))?;
+        let signature = self.0.sign(&pae(payload_type, &payload));
         Ok(Envelope {
-            payload_type: kind.to_owned(),
+            payload_type: payload_type.to_owned(),
             payload: STANDARD.encode(payload),
-            signatures: [Signature {
-                keyid: self.public().id(),
+            signatures: [EnvelopeSignature {
+                keyid: self.public_key().id(),
                 sig: STANDARD.encode(signature.as_ref()),
             }],
         })
@@ -201,12 +201,12 @@ pub struct Envelope {
     /// The signed JSON, in base64.
     pub payload: String,
     /// Exactly one signature is supported.
-    pub signatures: [Signature; 1],
+    pub signatures: [EnvelopeSignature; 1],
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Signature {
+pub struct EnvelopeSignature {
     /// The [`PublicKey::id`] of the signing key.
     pub keyid: String,
     /// The base64 Ed25519 signature of the pre-authentication encoding.
@@ -220,70 +220,70 @@ impl Envelope {
         &self.signatures[0].keyid
     }
 
-    fn payload(&self, kind: &str) -> Result<Vec<u8>, SealError> {
-        if self.payload_type != kind {
-            return Err(SealError::Envelope(format!("expected payloadType {kind}")));
+    fn decode_payload(&self, payload_type: &str) -> Result<Vec<u8>, SigningError> {
+        if self.payload_type != payload_type {
+            return Err(SigningError::MalformedEnvelope(format!("expected payloadType {payload_type}")));
         }
         // The decoder accepts only canonical base64, so a payload has exactly one encoding.
         STANDARD
             .decode(&self.payload)
-            .map_err(|e| SealError::Envelope(format!("payload: {e}")))
+            .map_err(|e| SigningError::MalformedEnvelope(format!("payload: {e}")))
     }
 
     /// Returns the hex SHA-256 of the signed bytes (DSSE's pre-authentication encoding). The next
     /// entry refers to this one by this hash.
-    pub fn hash(&self) -> Result<String, SealError> {
-        let bytes = pae(PAYLOAD_TYPE, &self.payload(PAYLOAD_TYPE)?);
+    pub fn hash(&self) -> Result<String, SigningError> {
+        let bytes = pae(PAYLOAD_TYPE, &self.decode_payload(PAYLOAD_TYPE)?);
         Ok(hex(&Sha256::digest(bytes)))
     }
 
     /// Returns the hex SHA-256 of the payload alone. Equivalent to
     /// `jq -r .payload | base64 -d | sha256sum`.
-    pub fn payload_digest(&self, kind: &str) -> Result<String, SealError> {
-        Ok(hex(&Sha256::digest(self.payload(kind)?)))
+    pub fn payload_digest(&self, payload_type: &str) -> Result<String, SigningError> {
+        Ok(hex(&Sha256::digest(self.decode_payload(payload_type)?)))
     }
 
     /// Parses the attestation without verifying the signature.
-    pub fn read(&self) -> Result<Statement, SealError> {
-        self.read_as(PAYLOAD_TYPE)
+    pub fn read_unverified(&self) -> Result<AttestationStatement, SigningError> {
+        self.read_unverified_as(PAYLOAD_TYPE)
     }
 
     /// Parses a payload of the given type without verifying the signature.
-    pub fn read_as<T: DeserializeOwned>(&self, kind: &str) -> Result<T, SealError> {
-        let payload = self.payload(kind)?;
-        serde_json::from_slice(&payload).map_err(|e| SealError::Statement(e.to_string()))
+    pub fn read_unverified_as<T: DeserializeOwned>(&self, payload_type: &str) -> Result<T, SigningError> {
+        let payload = self.decode_payload(payload_type)?;
+        serde_json::from_slice(&payload).map_err(|e| SigningError::InvalidPayload(e.to_string()))
     }
 
     /// Verifies the signature with `key`, and parses the attestation.
-    pub fn open(&self, key: &PublicKey) -> Result<Statement, SealError> {
-        self.open_as(PAYLOAD_TYPE, key)
+    pub fn verify(&self, key: &PublicKey) -> Result<AttestationStatement, SigningError> {
+        self.verify_as(PAYLOAD_TYPE, key)
     }
 
     /// Verifies the signature with `key`, and parses a payload of the given type.
-    pub fn open_as<T: DeserializeOwned>(
+    pub fn verify_as<T: DeserializeOwned>(
         &self,
-        kind: &str,
+        payload_type: &str,
         key: &PublicKey,
-    ) -> Result<T, SealError> {
+    ) -> Result<T, SigningError> {
         if self.keyid() != key.id() {
-            return Err(SealError::OtherKey {
-                named: self.keyid().to_owned(),
+            return Err(SigningError::KeyMismatch {
+                actual: self.keyid().to_owned(),
                 expected: key.id(),
             });
         }
         let signature = STANDARD
             .decode(&self.signatures[0].sig)
-            .map_err(|e| SealError::Envelope(format!("sig: {e}")))?;
+            .map_err(|e| SigningError::MalformedEnvelope(format!("sig: {e}")))?;
         UnparsedPublicKey::new(&ED25519, key.0)
-            .verify(&pae(kind, &self.payload(kind)?), &signature)
-            .map_err(|_| SealError::Signature)?;
-        self.read_as(kind)
+            .verify(&pae(payload_type, &self.decode_payload(payload_type)?), &signature)
+            .map_err(|_| SigningError::InvalidSignature)?;
+        self.read_unverified_as(payload_type)
     }
 }
 
 /// Returns DSSE's pre-authentication encoding (PAE) of a payload.
-fn pae(kind: &str, body: &[u8]) -> Vec<u8> {
-    let mut out = format!("DSSEv1 {} {kind} {} ", kind.len(), body.len()).into_bytes();
+fn pae(payload_type: &str, body: &[u8]) -> Vec<u8> {
+    let mut out = format!("DSSEv1 {} {payload_type} {} ", payload_type.len(), body.len()).into_bytes();
     out.extend_from_slice(body);
     out
 }
@@ -296,7 +296,7 @@ pub fn hex(bytes: &[u8]) -> String {
 
 /// Returns the hex SHA-256 of a value's JSON.
 #[must_use]
-pub fn digest(value: &impl Serialize) -> String {
+pub fn json_digest(value: &impl Serialize) -> String {
     hex(&Sha256::digest(
         serde_json::to_vec(value).unwrap_or_default(),
     ))
@@ -308,7 +308,7 @@ mod tests {
 
     /// Uses the example from the DSSE specification.
     #[test]
-    fn the_encoding_is_dsse() {
+    fn pae_matches_dsse_specification() {
         let encoded = pae("http://example.com/HelloWorld", b"hello world");
         assert_eq!(
             encoded,
@@ -318,28 +318,28 @@ mod tests {
 
     /// The key of RFC 8032, section 7.1, TEST 1, as `openssl` would write it (without the public
     /// key).
-    const SECRET: &str = "-----BEGIN PRIVATE KEY-----\n\
+    const PRIVATE_KEY_PEM: &str = "-----BEGIN PRIVATE KEY-----\n\
         MC4CAQAwBQYDK2VwBCIEIJ1hsZ3v/VpguoRK9JLsLMREScVpezJpGXA7rAMcrn9g\n\
         -----END PRIVATE KEY-----\n";
 
     #[test]
-    fn keys_come_as_openssl_writes_them() {
-        let public = SigningKey::from_pem(SECRET).unwrap().public();
+    fn parses_keys_in_openssl_format() {
+        let public = SigningKey::from_pem(PRIVATE_KEY_PEM).unwrap().public_key();
         assert_eq!(
             hex(&public.0),
             "d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a"
         );
         assert_eq!(PublicKey::from_pem(&public.to_pem()).unwrap(), public);
-        assert_eq!(NamedKey::from(&public).open().unwrap(), public);
-        assert!(PublicKey::from_pem(SECRET).is_err());
+        assert_eq!(NamedKey::from(&public).decode().unwrap(), public);
+        assert!(PublicKey::from_pem(PRIVATE_KEY_PEM).is_err());
         assert!(SigningKey::from_pem(&public.to_pem()).is_err());
     }
 
     #[test]
-    fn a_key_under_another_id_is_refused() {
-        let public = SigningKey::from_pem(SECRET).unwrap().public();
+    fn rejects_key_with_mismatched_id() {
+        let public = SigningKey::from_pem(PRIVATE_KEY_PEM).unwrap().public_key();
         let mut named = NamedKey::from(&public);
         named.keyid.replace_range(0..1, "g");
-        assert!(named.open().is_err());
+        assert!(named.decode().is_err());
     }
 }

@@ -5,189 +5,189 @@ use proptest::test_runner::RngSeed;
 
 use super::*;
 
-const CREW: Crew = Crew {
+const CAPACITY: WorkerCapacity = WorkerCapacity {
     ready: 1,
     starting: 0,
-    soon: 0.0,
-    lag: 10.0,
-    most: 1_000,
+    ready_in: 0.0,
+    startup_time: 10.0,
+    max: 1_000,
 };
 
-fn workers(lane: &Lane) -> u32 {
-    workers_needed(lane, NOW, CREW, 0.0, 50.0).workers
+fn workers_for(queue: &TargetQueue) -> u32 {
+    workers_needed(queue, NOW, CAPACITY, 0.0, 50.0).workers
 }
 
 #[test]
-fn a_long_queue_with_time_needs_few_and_a_short_one_without_many() {
-    assert!((2..=3).contains(&workers(&lane(100_000, 25.0 * DAY, 30.0))));
-    assert!((15..=40).contains(&workers(&lane(40, 3_600.0, 1_200.0))));
-    assert_eq!(workers(&lane(20_000, 45.0 * DAY, 0.001)), 1);
-    assert_eq!(workers(&lane(0, DAY, 1.0)), 0);
+fn need_depends_on_deadline_not_queue_length() {
+    assert!((2..=3).contains(&workers_for(&queue(100_000, 25.0 * DAY, 30.0))));
+    assert!((15..=40).contains(&workers_for(&queue(40, 3_600.0, 1_200.0))));
+    assert_eq!(workers_for(&queue(20_000, 45.0 * DAY, 0.001)), 1);
+    assert_eq!(workers_for(&queue(0, DAY, 1.0)), 0);
 }
 
 #[test]
-fn a_burst_brings_workers_however_far_its_deadline_is() {
-    let fresh = |steps, step| {
-        let mut lane = lane(steps, 45.0 * DAY, step);
-        lane.fresh = steps;
-        workers(&lane)
+fn burst_adds_workers_despite_distant_deadline() {
+    let workers_for_burst = |steps, step| {
+        let mut queue = queue(steps, 45.0 * DAY, step);
+        queue.recent_arrivals = steps;
+        workers_for(&queue)
     };
-    assert_eq!(fresh(600, 0.2), 2);
-    assert_eq!(fresh(20_000, 0.001), 1);
-    assert_eq!(fresh(20_000, 0.1), 6);
-    assert_eq!(fresh(1, 10_000.0), 1);
+    assert_eq!(workers_for_burst(600, 0.2), 2);
+    assert_eq!(workers_for_burst(20_000, 0.001), 1);
+    assert_eq!(workers_for_burst(20_000, 0.1), 6);
+    assert_eq!(workers_for_burst(1, 10_000.0), 1);
 }
 
 #[test]
-fn a_pool_is_lowered_only_once_a_whole_window_agrees() {
-    let mut memory = ScalingMemory::default();
+fn shrinks_only_after_stabilization_window() {
+    let mut autoscaler = Autoscaler::default();
     let mut workers = 8;
-    let mut lowered = None;
+    let mut shrunk_at = None;
     for n in 0..20 {
         let now = f64::from(n) * 5.0;
-        let decision = memory.decide(now, Ok(reading(now, vec![])), &[pool(workers)], SETTINGS);
-        let wish = decision.wishes[0].workers;
-        if wish < workers {
-            lowered = lowered.or(Some(now));
-            workers = wish;
+        let decision = autoscaler.decide(now, Ok(sample(now, vec![])), &[pool(workers)], SETTINGS);
+        let desired = decision.desired[0].workers;
+        if desired < workers {
+            shrunk_at = shrunk_at.or(Some(now));
+            workers = desired;
         }
     }
-    assert_eq!((workers, lowered), (0, Some(30.0)));
+    assert_eq!((workers, shrunk_at), (0, Some(30.0)));
 }
 
 #[test]
-fn who_has_something_to_do_for_a_while_stays() {
+fn keeps_occupied_workers() {
     // One worker would meet the deadline in a month, but all twenty existing workers have work.
-    let mut memory = ScalingMemory::default();
+    let mut autoscaler = Autoscaler::default();
     for n in 0..20 {
         let now = f64::from(n) * 5.0;
-        let work = reading(now, vec![lane(10_000, 30.0 * DAY, 1.0)]);
-        let decision = memory.decide(now, Ok(work), &[pool(20)], SETTINGS);
-        assert_eq!(decision.wishes[0].workers, 20);
+        let work = sample(now, vec![queue(10_000, 30.0 * DAY, 1.0)]);
+        let decision = autoscaler.decide(now, Ok(work), &[pool(20)], SETTINGS);
+        assert_eq!(decision.desired[0].workers, 20);
     }
 }
 
 #[test]
-fn where_a_first_step_takes_long_more_are_needed() {
-    let mut memory = ScalingMemory::default();
-    let wish = |memory: &mut ScalingMemory, now: f64| {
-        let mut work = lane(100, DAY / 4.0, 1.0);
-        work.pace = None;
+fn slow_first_step_increases_need() {
+    let mut autoscaler = Autoscaler::default();
+    let desired_at = |autoscaler: &mut Autoscaler, now: f64| {
+        let mut work = queue(100, DAY / 4.0, 1.0);
+        work.step_duration = None;
         work.leased = 1;
-        let mut said = reading(now, vec![work]);
-        said.busy.insert("one".into());
-        memory.decide(now, Ok(said), &[pool(1)], SETTINGS).wishes[0].workers
+        let mut backlog = sample(now, vec![work]);
+        backlog.busy_workers.insert("one".into());
+        autoscaler.decide(now, Ok(backlog), &[pool(1)], SETTINGS).desired[0].workers
     };
-    assert_eq!(wish(&mut memory, 0.0), 1);
+    assert_eq!(desired_at(&mut autoscaler, 0.0), 1);
     let later: Vec<u32> = (1..=300)
-        .map(|n| wish(&mut memory, f64::from(n) * 4.0))
+        .map(|n| desired_at(&mut autoscaler, f64::from(n) * 4.0))
         .collect();
     assert!(later.last().is_some_and(|n| *n > 10), "{later:?}");
 }
 
 #[test]
-fn who_starts_is_reckoned_with() {
+fn accounts_for_starting_workers() {
     // No worker is ready for a minute while the deadline approaches, but the requested workers
     // still suffice.
     let settings = ScalingSettings {
-        lag: 60.0,
+        startup_time: 60.0,
         ..SETTINGS
     };
-    let mut memory = ScalingMemory::default();
+    let mut autoscaler = Autoscaler::default();
     let mut pool = pool(0);
-    let mut wishes = BTreeSet::new();
+    let mut sizes = BTreeSet::new();
     for n in 0..15 {
         let now = f64::from(n) * 4.0;
-        let work = reading(now, vec![lane(500, 900.0, 2.0)]);
-        pool.workers = memory
+        let work = sample(now, vec![queue(500, 900.0, 2.0)]);
+        pool.workers = autoscaler
             .decide(now, Ok(work), &[pool.clone()], settings)
-            .wishes[0]
+            .desired[0]
             .workers;
-        wishes.insert(pool.workers);
+        sizes.insert(pool.workers);
     }
-    assert!(wishes.len() <= 2, "{wishes:?}");
+    assert!(sizes.len() <= 2, "{sizes:?}");
 }
 
 #[test]
-fn a_pool_grows_no_further_than_there_are_connections_and_that_is_reckoned_with() {
-    let wish = |room: u32, there: u32| {
-        let mut said = reading(0.0, vec![lane(10_000, DAY / 4.0, 100.0)]);
-        said.room = Some(room);
-        ScalingMemory::default().decide(0.0, Ok(said), &[pool(there)], SETTINGS)
+fn connection_capacity_limits_growth_and_forecast() {
+    let decide = |connections: u32, workers: u32| {
+        let mut backlog = sample(0.0, vec![queue(10_000, DAY / 4.0, 100.0)]);
+        backlog.connection_capacity = Some(connections);
+        Autoscaler::default().decide(0.0, Ok(backlog), &[pool(workers)], SETTINGS)
     };
-    let enough = wish(1_000, 2);
-    assert!(enough.wishes[0].workers > 90);
-    assert_eq!(enough.outlook.unwrap().late.steps, 0);
-    let few = wish(59, 2);
-    assert_eq!(few.wishes[0].workers, 5);
-    assert!(matches!(few.wishes[0].reason, Reason::Connections(_)));
-    assert!(few.outlook.unwrap().late.steps > 0);
+    let enough = decide(1_000, 2);
+    assert!(enough.desired[0].workers > 90);
+    assert_eq!(enough.forecast.unwrap().late.projected, 0);
+    let few = decide(59, 2);
+    assert_eq!(few.desired[0].workers, 5);
+    assert!(matches!(few.desired[0].reason, ScalingReason::ConnectionLimit(_)));
+    assert!(few.forecast.unwrap().late.projected > 0);
     // One worker is always allowed, and existing workers are not stopped.
-    assert_eq!(wish(0, 0).wishes[0].workers, 1);
-    assert_eq!(wish(0, 2).wishes[0].workers, 2);
+    assert_eq!(decide(0, 0).desired[0].workers, 1);
+    assert_eq!(decide(0, 2).desired[0].workers, 2);
 }
 
 #[test]
-fn who_is_late_already_is_told_apart_from_who_will_be() {
-    let outlook = |lanes| {
+fn separates_overdue_from_projected_late_steps() {
+    let forecast_for = |queues| {
         let decision =
-            ScalingMemory::default().decide(0.0, Ok(reading(0.0, lanes)), &[pool(1)], SETTINGS);
-        decision.outlook.unwrap()
+            Autoscaler::default().decide(0.0, Ok(sample(0.0, queues)), &[pool(1)], SETTINGS);
+        decision.forecast.unwrap()
     };
-    let mut stuck = lane(3, -DAY, 1.0);
-    stuck.due.push(Due {
-        by: NOW + 30.0 * DAY,
+    let mut stuck = queue(3, -DAY, 1.0);
+    stuck.due.push(DueSteps {
+        deadline: NOW + 30.0 * DAY,
         steps: 100,
     });
-    let found = outlook(vec![stuck.clone()]);
-    assert_eq!((found.late.overdue, found.late.steps), (3, 0));
-    assert_eq!(found.target, None);
+    let forecast = forecast_for(vec![stuck.clone()]);
+    assert_eq!((forecast.late.overdue, forecast.late.projected), (3, 0));
+    assert_eq!(forecast.target, None);
     // `target` and `scale_up_by` refer to the same target.
-    let mut other = lane(100_000, 3_600.0, 100.0);
+    let mut other = queue(100_000, 3_600.0, 100.0);
     other.target = "orders".into();
-    let found = outlook(vec![stuck, other]);
+    let forecast = forecast_for(vec![stuck, other]);
     assert_eq!(
-        (found.late.overdue, found.target.as_deref()),
+        (forecast.late.overdue, forecast.target.as_deref()),
         (3, Some("orders"))
     );
-    assert!(found.late.steps > 90_000 && found.late.more_until.is_some());
+    assert!(forecast.late.projected > 90_000 && forecast.late.scale_up_by.is_some());
 }
 
 #[test]
-fn a_pool_of_none_gets_one_when_nothing_is_known_for_long() {
-    let mut memory = ScalingMemory::default();
-    let doubt = || Err(Doubt::Unread("it is away"));
-    let wishes: Vec<u32> = (0..20)
+fn empty_pool_gets_one_worker_while_backlog_is_unknown() {
+    let mut autoscaler = Autoscaler::default();
+    let unavailable = || Err(BacklogError::Unavailable("it is away"));
+    let sizes: Vec<u32> = (0..20)
         .map(|n| {
             let now = f64::from(n) * 5.0;
-            memory.decide(now, doubt(), &[pool(0)], SETTINGS).wishes[0].workers
+            autoscaler.decide(now, unavailable(), &[pool(0)], SETTINGS).desired[0].workers
         })
         .collect();
-    assert_eq!((&wishes[..12], wishes[12]), (&[0; 12][..], 1));
+    assert_eq!((&sizes[..12], sizes[12]), (&[0; 12][..], 1));
 }
 
 #[test]
-fn one_long_start_says_little_of_the_next() {
-    let mut lag = StartLag::default();
+fn startup_estimate_ignores_single_outlier() {
+    let mut estimator = StartupTimeEstimator::default();
     for seconds in [4.0, 5.0, 600.0, 6.0] {
-        lag.saw(seconds);
+        estimator.record(seconds);
     }
-    assert!(lag.seconds() < 10.0);
+    assert!(estimator.estimate_secs() < 10.0);
 }
 
 #[test]
-fn a_limit_is_kept_whoever_is_busy() {
-    let mut memory = ScalingMemory::default();
+fn max_applies_even_if_workers_are_busy() {
+    let mut autoscaler = Autoscaler::default();
     let mut pool = pool(20);
     (pool.busy, pool.max) = (20, 5);
-    let work = reading(0.0, vec![lane(10_000, DAY, 600.0)]);
-    let decision = memory.decide(0.0, Ok(work), &[pool], SETTINGS);
-    assert_eq!(decision.wishes[0].workers, 5);
-    assert!(matches!(decision.wishes[0].reason, Reason::Limits(_)));
+    let work = sample(0.0, vec![queue(10_000, DAY, 600.0)]);
+    let decision = autoscaler.decide(0.0, Ok(work), &[pool], SETTINGS);
+    assert_eq!(decision.desired[0].workers, 5);
+    assert!(matches!(decision.desired[0].reason, ScalingReason::PoolLimit(_)));
 }
 
 prop_compose! {
-    fn some_lane()(
+    fn any_queue()(
         target in 0u8..3,
         regions in prop::collection::btree_set(0u8..3, 1..3),
         mut due in prop::collection::vec((-DAY..30.0 * DAY, 0u64..5_000), 0..6),
@@ -195,27 +195,27 @@ prop_compose! {
         pace in prop::option::of((0.001..100.0f64, 1.0..10.0f64)),
         fresh in 0u64..3_000,
         held_up in prop::bool::weighted(0.1),
-    ) -> Lane {
+    ) -> TargetQueue {
         due.extend(soon);
         due.sort_by(|a, b| a.0.total_cmp(&b.0));
-        Lane {
+        TargetQueue {
             target: format!("t{target}"),
             regions: regions.into_iter().map(|r| format!("r{r}")).collect(),
-            due: due.into_iter().map(|(by, steps)| Due { by: NOW + by, steps }).collect(),
+            due: due.into_iter().map(|(by, steps)| DueSteps { deadline: NOW + by, steps }).collect(),
             leased: 0,
-            fresh,
-            pace: pace.map(|(step, longest)| Pace { step, longest: step * longest }),
-            held_up,
+            recent_arrivals: fresh,
+            step_duration: pace.map(|(step, longest)| StepDuration { mean: step, longest: step * longest }),
+            target_failing: held_up,
         }
     }
 }
 
 prop_compose! {
-    fn some_pools()(
+    fn any_pools()(
         pools in prop::collection::vec((0u32..5, 0u32..200, 0u32..220, 0.0..1.0f64, 0.0..1.0f64), 3..=3),
-    ) -> Vec<Pool> {
+    ) -> Vec<PoolState> {
         let part = |of: u32, part: f64| (f64::from(of) * part) as u32;
-        pools.into_iter().enumerate().map(|(n, (min, more, workers, ready, busy))| Pool {
+        pools.into_iter().enumerate().map(|(n, (min, more, workers, ready, busy))| PoolState {
             region: format!("r{n}"),
             min,
             max: min + more.max(1),
@@ -227,11 +227,11 @@ prop_compose! {
 }
 
 /// Generates at most one queue per target, as the ledger does.
-fn lanes() -> impl Strategy<Value = Vec<Lane>> {
-    prop::collection::vec(some_lane(), 0..4).prop_map(|mut lanes| {
-        lanes.sort_by(|a, b| a.target.cmp(&b.target));
-        lanes.dedup_by(|a, b| a.target == b.target);
-        lanes
+fn any_queues() -> impl Strategy<Value = Vec<TargetQueue>> {
+    prop::collection::vec(any_queue(), 0..4).prop_map(|mut queues| {
+        queues.sort_by(|a, b| a.target.cmp(&b.target));
+        queues.dedup_by(|a, b| a.target == b.target);
+        queues
     })
 }
 
@@ -244,109 +244,109 @@ proptest! {
 
     #[test]
     fn pools_keep_their_limits_and_their_busy_workers(
-        looks in prop::collection::vec((0.3..10.0f64, lanes()), 1..20),
-        mut pools in some_pools(),
+        polls in prop::collection::vec((0.3..10.0f64, any_queues()), 1..20),
+        mut pools in any_pools(),
     ) {
-        let mut memory = ScalingMemory::default();
+        let mut autoscaler = Autoscaler::default();
         let mut now = 0.0;
-        for (pause, lanes) in looks {
+        for (pause, queues) in polls {
             now += pause;
-            let wishes = memory.decide(now, Ok(reading(now, lanes)), &pools, SETTINGS).wishes;
-            for (pool, wish) in pools.iter_mut().zip(wishes) {
-                prop_assert!((pool.min..=pool.max).contains(&wish.workers), "{wish:?}");
-                prop_assert!(wish.workers >= pool.busy.min(pool.max), "{wish:?} {pool:?}");
-                pool.workers = wish.workers;
-                pool.ready = pool.ready.min(wish.workers);
-                pool.busy = pool.busy.min(wish.workers);
+            let desired_sizes = autoscaler.decide(now, Ok(sample(now, queues)), &pools, SETTINGS).desired;
+            for (pool, desired) in pools.iter_mut().zip(desired_sizes) {
+                prop_assert!((pool.min..=pool.max).contains(&desired.workers), "{desired:?}");
+                prop_assert!(desired.workers >= pool.busy.min(pool.max), "{desired:?} {pool:?}");
+                pool.workers = desired.workers;
+                pool.ready = pool.ready.min(desired.workers);
+                pool.busy = pool.busy.min(desired.workers);
             }
         }
     }
 
     #[test]
-    fn a_wish_that_is_fulfilled_stays(lanes in lanes(), mut pools in some_pools(), failed_over in any::<bool>()) {
-        let mut memory = ScalingMemory::default();
-        let mut first = reading(0.0, lanes.clone());
+    fn desired_size_is_stable_once_applied(queues in any_queues(), mut pools in any_pools(), failed_over in any::<bool>()) {
+        let mut autoscaler = Autoscaler::default();
+        let mut first = sample(0.0, queues.clone());
         first.timeline -= u32::from(failed_over);
-        memory.decide(0.0, Ok(first), &pools, SETTINGS);
-        let said = reading(1.0, lanes.clone());
-        let wishes = memory.decide(1.0, Ok(said), &pools, SETTINGS).wishes;
-        for (pool, wish) in pools.iter_mut().zip(&wishes) {
-            pool.workers = wish.workers;
-            pool.ready = pool.ready.min(wish.workers);
+        autoscaler.decide(0.0, Ok(first), &pools, SETTINGS);
+        let backlog = sample(1.0, queues.clone());
+        let desired_sizes = autoscaler.decide(1.0, Ok(backlog), &pools, SETTINGS).desired;
+        for (pool, desired) in pools.iter_mut().zip(&desired_sizes) {
+            pool.workers = desired.workers;
+            pool.ready = pool.ready.min(desired.workers);
         }
-        let said = reading(1.001, lanes);
-        let again = memory.decide(1.001, Ok(said), &pools, SETTINGS).wishes;
-        let numbers = |wishes: &[WantedWorkers]| wishes.iter().map(|w| w.workers).collect::<Vec<_>>();
-        prop_assert_eq!(numbers(&wishes), numbers(&again));
+        let backlog = sample(1.001, queues);
+        let again = autoscaler.decide(1.001, Ok(backlog), &pools, SETTINGS).desired;
+        let numbers = |desired_sizes: &[DesiredWorkers]| desired_sizes.iter().map(|w| w.workers).collect::<Vec<_>>();
+        prop_assert_eq!(numbers(&desired_sizes), numbers(&again));
     }
 
     #[test]
-    fn more_work_never_needs_fewer(
-        lane in some_lane(),
+    fn more_work_never_needs_fewer_workers(
+        queue in any_queue(),
         ready in 0u32..50,
         starting in 0u32..50,
-        soon in 0.0..100.0f64,
+        ready_in in 0.0..100.0f64,
         load in 0.0..50.0f64,
         more in (0usize..7, 1u64..5_000),
     ) {
-        let crew = Crew { ready, starting, soon, ..CREW };
-        let before = workers_needed(&lane, NOW, crew, load, 50.0).workers;
-        let mut fuller = lane.clone();
-        let place = more.0.min(lane.due.len().saturating_sub(1));
-        if let Some(due) = fuller.due.get_mut(place) {
+        let capacity = WorkerCapacity { ready, starting, ready_in, ..CAPACITY };
+        let before = workers_needed(&queue, NOW, capacity, load, 50.0).workers;
+        let mut larger = queue.clone();
+        let index = more.0.min(queue.due.len().saturating_sub(1));
+        if let Some(due) = larger.due.get_mut(index) {
             due.steps += more.1;
         }
-        let after = workers_needed(&fuller, NOW, crew, load, 50.0).workers;
+        let after = workers_needed(&larger, NOW, capacity, load, 50.0).workers;
         prop_assert!(after >= before, "{before} to {after}");
     }
 
     #[test]
     fn after_a_failover_pools_grow_in_steps(start in 0u32..40, pauses in prop::collection::vec(0.3..4.0f64, 1..40)) {
-        let urgent = || vec![lane(100_000, 600.0, 10.0)];
-        let mut memory = ScalingMemory::default();
-        let pool = |workers| Pool { max: 1_000, ..pool(workers) };
-        let mut before = reading(0.0, vec![]);
+        let urgent = || vec![queue(100_000, 600.0, 10.0)];
+        let mut autoscaler = Autoscaler::default();
+        let pool = |workers| PoolState { max: 1_000, ..pool(workers) };
+        let mut before = sample(0.0, vec![]);
         before.timeline = 4;
-        memory.decide(0.0, Ok(before), &[pool(start)], SETTINGS);
+        autoscaler.decide(0.0, Ok(before), &[pool(start)], SETTINGS);
         let (mut now, mut workers) = (1.0, start);
         let first = now;
         for pause in pauses {
-            let wish = memory.decide(now, Ok(reading(now, urgent())), &[pool(workers)], SETTINGS).wishes[0].workers;
-            let passed = now - first;
-            if passed < 3.0 {
-                prop_assert_eq!(wish, start, "at once");
-            } else if passed < 60.0 {
+            let desired = autoscaler.decide(now, Ok(sample(now, urgent())), &[pool(workers)], SETTINGS).desired[0].workers;
+            let elapsed = now - first;
+            if elapsed < 3.0 {
+                prop_assert_eq!(desired, start, "at once");
+            } else if elapsed < 60.0 {
                 // The pool may grow by 50% or one worker in each started five-second interval.
-                let steps = ((passed - 3.0) / 5.0) as u32 + 1;
-                let most = (0..steps).fold(start, |n, _| n + (n / 2).max(1));
-                prop_assert!(wish <= most, "{start} to {wish} after {passed} s");
+                let steps = ((elapsed - 3.0) / 5.0) as u32 + 1;
+                let limit = (0..steps).fold(start, |n, _| n + (n / 2).max(1));
+                prop_assert!(desired <= limit, "{start} to {desired} after {elapsed} s");
             }
-            workers = wish;
+            workers = desired;
             now += pause;
         }
     }
 
     #[test]
-    fn what_is_shared_comes_to_what_is_needed(
+    fn distribution_covers_every_need(
         needs in prop::collection::vec((prop::collection::btree_set(0u8..4, 1..4), 0u32..30), 0..6),
-        most in 1u32..40,
+        max_workers in 1u32..40,
         workers in prop::collection::vec(0u32..40, 4..=4),
     ) {
         let needs: Vec<(BTreeSet<String>, u32)> = needs
             .into_iter()
             .map(|(regions, n)| (regions.into_iter().map(|r| format!("r{r}")).collect(), n))
             .collect();
-        let pools: Vec<Pool> = (0..4).zip(workers).map(|(r, workers)| Pool {
+        let pools: Vec<PoolState> = (0..4).zip(workers).map(|(r, workers)| PoolState {
             region: format!("r{r}"),
-            max: most,
+            max: max_workers,
             workers,
-            ..Pool::default()
+            ..PoolState::default()
         }).collect();
-        let asked: Vec<_> = needs.iter().map(|(r, n)| (r, *n)).collect();
-        let shared = workers_by_region(&asked, &pools);
+        let borrowed: Vec<_> = needs.iter().map(|(r, n)| (r, *n)).collect();
+        let shared = workers_by_region(&borrowed, &pools);
         for (regions, workers) in &needs {
-            let there: u32 = regions.iter().map(|r| shared[r]).sum();
-            prop_assert!(there >= *workers);
+            let assigned: u32 = regions.iter().map(|r| shared[r]).sum();
+            prop_assert!(assigned >= *workers);
         }
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use domicile::desk::front::{Names, guarded};
 use domicile::desk::pages;
 use domicile::desk::state::Desk;
-use domicile::ledger::model::{Submission, Identifiers, Kind, SubjectMessage, FinalOutcome};
+use domicile::ledger::model::{Submission, Identifiers, PrivacyRequestKind, SubjectMessage, FinalOutcome};
 use domicile::ledger::workflow_file::Target;
 use domicile::ledger::{RequestAction, AttemptResult};
 use domicile::rights::pieces::{self, Tag};
@@ -75,7 +75,7 @@ pub struct Day {
 pub const WROTE: &str = "I have moved. My address is:\n4 Main Street";
 
 /// Submits a request that was received `days` ago.
-async fn file(ledger: &Ledger, kind: Kind, days: i64, needs_approval: bool) -> Uuid {
+async fn file(ledger: &Ledger, kind: PrivacyRequestKind, days: i64, needs_approval: bool) -> Uuid {
     let received_at = Timestamp::now().checked_sub((24 * days).hours()).unwrap();
     let filing = Submission {
         kind,
@@ -85,10 +85,10 @@ async fn file(ledger: &Ledger, kind: Kind, days: i64, needs_approval: bool) -> U
             "email",
             format!("{CANARY}.{}@mail.example", Uuid::now_v7()),
         )]),
-        message: (kind == Kind::Correction).then(|| SubjectMessage(WROTE.to_owned())),
+        message: (kind == PrivacyRequestKind::Correction).then(|| SubjectMessage(WROTE.to_owned())),
         ..filing("nobody@mail.example")
     };
-    let clocks = clocks(&filing.regimes, kind, filing.received_at).unwrap();
+    let clocks = compute_deadlines(&filing.regimes, kind, filing.received_at).unwrap();
     let sealed = ledger
         .keyring
         .encrypt_submission(&filing, clocks.acknowledge_by, clocks.answer_by)
@@ -101,12 +101,12 @@ impl Day {
     pub async fn new(ledger: &Ledger) -> Self {
         let targets = systems();
         // Closed requests: two completed deletions and a denied correction.
-        let ended = file(ledger, Kind::Deletion, 9, false).await;
-        file(ledger, Kind::Deletion, 40, false).await;
+        let ended = file(ledger, PrivacyRequestKind::Deletion, 9, false).await;
+        file(ledger, PrivacyRequestKind::Deletion, 40, false).await;
         for system in &targets {
             ledger.finish(&system.name, Some(true)).await;
         }
-        let refused = file(ledger, Kind::Correction, 3, false).await;
+        let refused = file(ledger, PrivacyRequestKind::Correction, 3, false).await;
         ledger
             .gateway
             .apply_action(
@@ -120,11 +120,11 @@ impl Day {
             .unwrap();
 
         // A deletion without a match, and an export that is ready.
-        file(ledger, Kind::Deletion, 12, false).await;
+        file(ledger, PrivacyRequestKind::Deletion, 12, false).await;
         for system in &targets {
             ledger.finish(&system.name, Some(false)).await;
         }
-        let copy = file(ledger, Kind::Access, 20, false).await;
+        let copy = file(ledger, PrivacyRequestKind::Access, 20, false).await;
         let mut data = Vec::new();
         pieces::write(&mut data, Tag::Collection, b"public.customer");
         pieces::write(&mut data, Tag::Record, b"{\"id\": 4711}");
@@ -134,7 +134,7 @@ impl Day {
 
         // One target lacks a required identifier and reports a long error. Another target has
         // completed its step.
-        let stuck = file(ledger, Kind::Deletion, 28, false).await;
+        let stuck = file(ledger, PrivacyRequestKind::Deletion, 28, false).await;
         let retry = AttemptResult::Retry {
             after: Duration::from_secs(4_000),
             reason: "identifier",
@@ -150,17 +150,17 @@ impl Day {
             .end_first("accounts", AttemptResult::Done(FinalOutcome::Absent, proof))
             .await;
 
-        let unproven = file(ledger, Kind::Deletion, 33, true).await;
+        let unproven = file(ledger, PrivacyRequestKind::Deletion, 33, true).await;
         for (kind, days, needs_approval) in [
-            (Kind::Deletion, 2, true),
-            (Kind::Access, 1, true),
-            (Kind::OptOut, 29, false),
-            (Kind::Deletion, 0, false),
-            (Kind::Deletion, 25, false),
+            (PrivacyRequestKind::Deletion, 2, true),
+            (PrivacyRequestKind::Access, 1, true),
+            (PrivacyRequestKind::OptOut, 29, false),
+            (PrivacyRequestKind::Deletion, 0, false),
+            (PrivacyRequestKind::Deletion, 25, false),
         ] {
             file(ledger, kind, days, needs_approval).await;
         }
-        let correction = file(ledger, Kind::Correction, 31, false).await;
+        let correction = file(ledger, PrivacyRequestKind::Correction, 31, false).await;
         let down = Some((
             "unreachable",
             "connecting to newsletter-rw.records.svc:5432: connection refused",

@@ -9,7 +9,7 @@ use std::time::Duration;
 use domicile::api::names::rights::Role;
 use domicile::api::rights_workflow::Regime;
 use domicile::ledger::acts::{Letter, Refusal, RefusalReason};
-use domicile::ledger::model::{Channel, Evidence, Submission, Identifiers, Kind, SubjectMessage, FinalOutcome};
+use domicile::ledger::model::{Channel, Evidence, Submission, Identifiers, PrivacyRequestKind, SubjectMessage, FinalOutcome};
 use domicile::ledger::{RequestAction, AttemptResult};
 use domicile::rules::deadlines::clocks;
 use jiff::{SignedDuration, Timestamp};
@@ -80,7 +80,7 @@ impl Fixture {
     }
 
     /// Submits a request that was received `hours` ago. Deletion and access requests await approval.
-    async fn submit(&self, kind: Kind, law: Regime, hours: i64) -> Uuid {
+    async fn submit(&self, kind: PrivacyRequestKind, law: Regime, hours: i64) -> Uuid {
         let request = Submission {
             kind,
             regimes: vec![law],
@@ -90,15 +90,15 @@ impl Fixture {
                 _ => Channel::Api,
             },
             received_at: hours_ago(hours),
-            needs_approval: !kind.is_by_hand(),
+            needs_approval: !kind.is_manual(),
             identifiers: Identifiers::from_iter([
                 ("email", format!("customer{hours}@mail.example")),
                 ("customerId", (40_000 + hours).to_string()),
             ]),
-            message: (kind == Kind::Correction).then(|| SubjectMessage(WROTE.to_owned())),
+            message: (kind == PrivacyRequestKind::Correction).then(|| SubjectMessage(WROTE.to_owned())),
             ..filing("")
         };
-        let due = clocks(&request.regimes, kind, request.received_at).unwrap();
+        let due = compute_deadlines(&request.regimes, kind, request.received_at).unwrap();
         let keyring = &self.ledger.keyring;
         let sealed = keyring.encrypt_submission(&request, due.acknowledge_by, due.answer_by);
         let (sealed, targets) = ([sealed.unwrap()], systems());
@@ -116,7 +116,7 @@ impl Fixture {
     }
 
     /// Submits, acknowledges and approves a request. Workers claim the oldest steps first, so finish its steps before the next call.
-    async fn start(&self, kind: Kind, law: Regime, hours: i64) -> Uuid {
+    async fn start(&self, kind: PrivacyRequestKind, law: Regime, hours: i64) -> Uuid {
         let id = self.submit(kind, law, hours).await;
         self.send(id, Letter::Receipt).await;
         self.apply(id, LEAD, RequestAction::Approve).await;
@@ -153,7 +153,7 @@ impl Fixture {
         let law = LAWS[n % 7 % LAWS.len()];
         let (id, letter) = match n % 12 {
             1 => {
-                let id = self.submit(Kind::Deletion, law, hours).await;
+                let id = self.submit(PrivacyRequestKind::Deletion, law, hours).await;
                 let exempt = law == Regime::EuGdpr || law == Regime::UkGdpr;
                 let refusal = Refusal {
                     reason: if exempt {
@@ -167,7 +167,7 @@ impl Fixture {
                 (id, Letter::Refusal)
             }
             2 | 6 | 9 => {
-                let id = self.start(Kind::Access, law, hours).await;
+                let id = self.start(PrivacyRequestKind::Access, law, hours).await;
                 self.export().await;
                 self.apply(id, LEAD, RequestAction::Fetch).await;
                 self.apply(id, LEAD, RequestAction::Close { outcome: None }).await;
@@ -175,9 +175,9 @@ impl Fixture {
             }
             slot @ (3 | 7 | 10) => {
                 let kind = if slot == 7 {
-                    Kind::Correction
+                    PrivacyRequestKind::Correction
                 } else {
-                    Kind::OptOut
+                    PrivacyRequestKind::OptOut
                 };
                 let id = self.submit(kind, law, hours).await;
                 let outcome = Some("done".to_owned());
@@ -185,7 +185,7 @@ impl Fixture {
                 (id, Letter::Answer)
             }
             _ => {
-                let id = self.start(Kind::Deletion, law, hours).await;
+                let id = self.start(PrivacyRequestKind::Deletion, law, hours).await;
                 self.erase(hours).await;
                 (id, Letter::Answer)
             }
@@ -204,19 +204,19 @@ impl Fixture {
             }
         }
         let [eu, california, uk, virginia] = LAWS;
-        let withdrawn = self.submit(Kind::Access, uk, 300).await;
+        let withdrawn = self.submit(PrivacyRequestKind::Access, uk, 300).await;
         self.apply(withdrawn, ANALYST, RequestAction::Withdraw).await;
-        let completed = self.start(Kind::Deletion, virginia, 122).await;
+        let completed = self.start(PrivacyRequestKind::Deletion, virginia, 122).await;
         self.erase(122).await;
 
-        self.start(Kind::Deletion, uk, 410).await;
+        self.start(PrivacyRequestKind::Deletion, uk, 410).await;
         for system in systems() {
             self.ledger.finish(&system.name, Some(false)).await;
         }
-        let export = self.start(Kind::Access, eu, 630).await;
+        let export = self.start(PrivacyRequestKind::Access, eu, 630).await;
         self.export().await;
 
-        let blocked = self.start(Kind::Deletion, eu, 795).await;
+        let blocked = self.start(PrivacyRequestKind::Deletion, eu, 795).await;
         self.erase_accounts_and_orders(795).await;
         let retry = AttemptResult::Retry {
             after: Duration::from_secs(4_000),
@@ -225,20 +225,20 @@ impl Fixture {
         };
         self.ledger.end_first("newsletter", retry).await;
 
-        let in_progress = self.start(Kind::Deletion, california, 50).await;
+        let in_progress = self.start(PrivacyRequestKind::Deletion, california, 50).await;
         self.erase_accounts_and_orders(50).await;
-        let correction = self.submit(Kind::Correction, eu, 840).await;
-        let unverified = self.submit(Kind::Deletion, eu, 602).await;
+        let correction = self.submit(PrivacyRequestKind::Correction, eu, 840).await;
+        let unverified = self.submit(PrivacyRequestKind::Deletion, eu, 602).await;
         for (kind, law, hours) in [
-            (Kind::Access, uk, 655),
-            (Kind::OptOut, california, 190),
-            (Kind::Deletion, virginia, 261),
-            (Kind::Access, california, 98),
-            (Kind::Correction, virginia, 77),
-            (Kind::Deletion, eu, 45),
-            (Kind::OptOut, virginia, 27),
-            (Kind::Deletion, california, 21),
-            (Kind::Access, eu, 3),
+            (PrivacyRequestKind::Access, uk, 655),
+            (PrivacyRequestKind::OptOut, california, 190),
+            (PrivacyRequestKind::Deletion, virginia, 261),
+            (PrivacyRequestKind::Access, california, 98),
+            (PrivacyRequestKind::Correction, virginia, 77),
+            (PrivacyRequestKind::Deletion, eu, 45),
+            (PrivacyRequestKind::OptOut, virginia, 27),
+            (PrivacyRequestKind::Deletion, california, 21),
+            (PrivacyRequestKind::Access, eu, 3),
         ] {
             self.submit(kind, law, hours).await;
         }

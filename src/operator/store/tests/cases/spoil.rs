@@ -13,7 +13,7 @@ use super::super::world::{World, volume_on_node, policy, region, store};
 use domicile_api::labels;
 use domicile_api::privacy_data_store::InstanceRole;
 use domicile_api::residency_policy::OnViolation;
-use domicile_rules::residency::locate;
+use domicile_rules::residency::locate_node;
 
 const REGIONS: [&str; 3] = ["us-west", "us-east", "eu-central"];
 const LABEL_VALUES: [&str; 4] = ["us-west", "us-east", "eu-central", "nowhere"];
@@ -96,7 +96,7 @@ fn require_provider_id(world: &mut World) {
 /// Updates the nodes' verified region labels, as the topology controller does.
 fn sync_region_labels(world: &mut World) {
     for node in &mut world.observed.nodes {
-        let location = locate(node, world.observed.regions.iter().map(AsRef::as_ref));
+        let location = locate_node(node, world.observed.regions.iter().map(AsRef::as_ref));
         match location.region().map(str::to_owned) {
             Some(region) => node.labels.insert(labels::NODE_REGION.into(), region),
             None => node.labels.remove(labels::NODE_REGION),

@@ -5,8 +5,8 @@ use crate::store::attest::evidence::attestation_content;
 use crate::store::elsewhere::is_remote;
 use domicile_api::conditions::reasons;
 use domicile_api::privacy_data_store::RightsAccess;
-use domicile_rules::residency::attestation::evidence::InstanceReport;
-use domicile_rules::residency::attestation::{AttestedKind, AttestedStanding};
+use domicile_rules::residency::attestation::evidence::ReplicationReport;
+use domicile_rules::residency::attestation::{AttestedKind, ResidencyVerdict};
 
 /// Returns a ready store in us-east whose primary `consumers-1` is in us-west.
 fn ready_in_east() -> World {
@@ -23,9 +23,9 @@ fn ready_in_east() -> World {
 fn attestation_flags_replication_clients_unknown_to_all_clusters() {
     let east = ready_in_east();
     let verdicts = |client: &str| {
-        let report = InstanceReport {
-            streams: Some([client.to_owned()].into()),
-            ..InstanceReport::default()
+        let report = ReplicationReport {
+            clients: Some([client.to_owned()].into()),
+            ..ReplicationReport::default()
         };
         let attested = attestation_content(
             &east.observed,
@@ -37,14 +37,14 @@ fn attestation_flags_replication_clients_unknown_to_all_clusters() {
     };
     assert_eq!(verdicts("consumers-201"), []);
     for foreign in ["pg_receivewal", "other-201", ""] {
-        assert_eq!(verdicts(foreign), [AttestedStanding::Outside], "{foreign}");
+        assert_eq!(verdicts(foreign), [ResidencyVerdict::Outside], "{foreign}");
         assert!(!is_remote(&east.observed.store, foreign));
     }
     // Named like an instance of a listed cluster, and of a cluster that does not exist.
     for lookalike in ["consumers-250", "consumers-901"] {
         assert_eq!(
             verdicts(lookalike),
-            [AttestedStanding::Unknown],
+            [ResidencyVerdict::Unknown],
             "{lookalike}"
         );
     }
@@ -56,7 +56,7 @@ fn attestation_states_that_remote_endpoints_are_not_checked() {
         let unobserved = attestation_content(&world.observed, [].into()).unobserved;
         unobserved
             .iter()
-            .any(|entry| entry.kind == AttestedKind::Endpoint && entry.standing)
+            .any(|entry| entry.kind == AttestedKind::Endpoint && entry.out_of_scope)
     };
     let mut east = ready_in_east();
     assert!(has_endpoint_caveat(&east));
