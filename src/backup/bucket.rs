@@ -9,8 +9,8 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use jiff::Timestamp;
 
-use domicile_buckets::http::Http;
-use domicile_buckets::{Element, Fault, Next, ObjectPath, Question, Store, Version};
+use domicile_buckets::http::HttpClient;
+use domicile_buckets::{XmlElement, S3Error, ListCursor, ObjectPath, S3Request, ObjectStoreClient, ObjectVersion};
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 use crate::place::{self, BucketCredentials};
@@ -36,13 +36,13 @@ pub struct BucketObject {
 
 /// A handle to the objects under one key prefix of a backup bucket.
 pub struct BackupBucket {
-    client: Store,
+    client: ObjectStoreClient,
     prefix: String,
 }
 
 /// One page of a listing, with the continuation token for the next page.
 struct ListPage {
-    response: Element,
+    response: XmlElement,
     next_token: Option<String>,
 }
 
@@ -68,7 +68,7 @@ impl ObjectPager<'_> {
         }
         let page = self.bucket.fetch_page(&query, token).await?;
         let mut objects = Vec::new();
-        for object in page.response.all("Contents") {
+        for object in page.response.children_named("Contents") {
             let object = self.bucket.parse_object(object).ok_or_else(invalid_listing_error)?;
             // Some object stores ignore `start-after`.
             if self.start_after.is_empty() || *object.name > *self.start_after {
@@ -92,9 +92,9 @@ impl BackupBucket {
     /// invalid.
     pub fn open(config: &place::BackupDestination, access: &BucketCredentials) -> Result<Self, TargetError> {
         let key = (access.key_id.as_str(), access.secret.as_str());
-        let http = Http::new(access.ca.as_deref(), CONNECT_TIMEOUT, RESPONSE_TIMEOUT)?;
+        let http = HttpClient::new(access.ca.as_deref(), CONNECT_TIMEOUT, RESPONSE_TIMEOUT)?;
         Ok(Self {
-            client: Store::new(&config.bucket, key, http)?,
+            client: ObjectStoreClient::new(&config.bucket, key, http)?,
             prefix: config.folder.clone(),
         })
     }
@@ -111,7 +111,7 @@ impl BackupBucket {
     /// Returns an object's content and ETag, or `None` if the object does not exist.
     pub async fn get_with_etag(&self, name: &str) -> Result<Option<(Vec<u8>, String)>, TargetError> {
         let name = format!("{}{name}", self.prefix);
-        Ok(self.client.tagged(&name).await?)
+        Ok(self.client.get_with_etag(&name).await?)
     }
 
     /// Writes an object if its ETag is still `etag`, or, without an ETag, if the object does not
@@ -123,12 +123,12 @@ impl BackupBucket {
         bytes: impl Into<Bytes>,
     ) -> Result<bool, TargetError> {
         let name = format!("{}{name}", self.prefix);
-        Ok(self.client.exchange(&name, etag, &bytes.into()).await?)
+        Ok(self.client.compare_and_swap(&name, etag, &bytes.into()).await?)
     }
 
     /// Returns the underlying client, for bucket-level requests.
     #[must_use]
-    pub fn client(&self) -> &Store {
+    pub fn client(&self) -> &ObjectStoreClient {
         &self.client
     }
 
@@ -142,12 +142,12 @@ impl BackupBucket {
     /// than `max_bytes`.
     pub async fn get(&self, name: &str, max_bytes: usize) -> Result<Option<Vec<u8>>, TargetError> {
         let key = format!("{}{name}", self.prefix);
-        let mut stream = match self.client.read(Question::object(&key, READ_OPERATION)).await {
-            Err(error) if error.is_gone() => return Ok(None),
+        let mut stream = match self.client.send_streaming(S3Request::get_object(&key, READ_OPERATION)).await {
+            Err(error) if error.is_not_found() => return Ok(None),
             result => result?,
         };
         let mut bytes = Vec::new();
-        while let Some(chunk) = stream.next().await? {
+        while let Some(chunk) = stream.next_chunk().await? {
             if bytes.len() + chunk.len() > max_bytes {
                 let message = format!("object {name} exceeds the size limit of {max_bytes} bytes");
                 return Err(TargetError::new(FailureReason::Protocol, message));
@@ -185,8 +185,8 @@ impl BackupBucket {
         let (mut dirs, mut next_token) = (Vec::new(), Some(String::new()));
         while let Some(token) = next_token {
             let page = self.fetch_page(&query, &token).await?;
-            for entry in page.response.all("CommonPrefixes") {
-                let full_prefix = entry.name_of("Prefix", true).ok_or_else(invalid_listing_error)?;
+            for entry in page.response.children_named("CommonPrefixes") {
+                let full_prefix = entry.decoded_child_text("Prefix", true).ok_or_else(invalid_listing_error)?;
                 let name = full_prefix.strip_prefix(&prefix).ok_or_else(invalid_listing_error)?;
                 dirs.push(name.to_owned());
             }
@@ -202,9 +202,9 @@ impl BackupBucket {
         if !token.is_empty() {
             query.push(("continuation-token", token));
         }
-        let response = self.client.ask(Question::get(&query, LIST_OPERATION)).await?;
-        let truncated = response.text_of("IsTruncated") == "true";
-        let next_token = response.text_of("NextContinuationToken").to_owned();
+        let response = self.client.send(S3Request::get(&query, LIST_OPERATION)).await?;
+        let truncated = response.child_text("IsTruncated") == "true";
+        let next_token = response.child_text("NextContinuationToken").to_owned();
         if truncated && next_token.is_empty() {
             return Err(invalid_listing_error());
         }
@@ -214,12 +214,12 @@ impl BackupBucket {
         })
     }
 
-    fn parse_object(&self, object: &Element) -> Option<BucketObject> {
-        let name = object.name_of("Key", true)?;
+    fn parse_object(&self, object: &XmlElement) -> Option<BucketObject> {
+        let name = object.decoded_child_text("Key", true)?;
         Some(BucketObject {
             name: name.strip_prefix(&self.prefix)?.to_owned(),
-            bytes: object.text_of("Size").parse().ok()?,
-            last_modified: object.text_of("LastModified").parse().ok()?,
+            bytes: object.child_text("Size").parse().ok()?,
+            last_modified: object.child_text("LastModified").parse().ok()?,
         })
     }
 
@@ -239,8 +239,8 @@ impl BackupBucket {
         for result in results {
             versions.extend(result?);
         }
-        let versions: Vec<&Version> = versions.iter().collect();
-        let undeleted = self.client.delete(&versions).await.map_err(TargetError::from)?;
+        let versions: Vec<&ObjectVersion> = versions.iter().collect();
+        let undeleted = self.client.delete_versions(&versions).await.map_err(TargetError::from)?;
         let mut undeleted: Vec<String> = undeleted
             .into_iter()
             .filter(|(_, code)| code != "NoSuchKey" && code != "NoSuchVersion")
@@ -254,14 +254,14 @@ impl BackupBucket {
         Ok(undeleted)
     }
 
-    async fn list_versions(&self, name: &str) -> Result<Vec<Version>, Fault> {
+    async fn list_versions(&self, name: &str) -> Result<Vec<ObjectVersion>, S3Error> {
         let selector = ObjectPath {
             path: format!("{}{name}", self.prefix),
-            below: false,
+            is_prefix: false,
         };
-        let (mut versions, mut cursor) = (Vec::new(), None::<Next>);
+        let (mut versions, mut cursor) = (Vec::new(), None::<ListCursor>);
         loop {
-            let page = self.client.versions(&selector, cursor.as_ref()).await?;
+            let page = self.client.list_versions(&selector, cursor.as_ref()).await?;
             versions.extend(page.entries.into_iter().map(|entry| entry.version));
             cursor = page.next;
             if cursor.is_none() {

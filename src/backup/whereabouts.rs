@@ -6,7 +6,7 @@
 
 use domicile_api::backup_location::BucketSeen;
 use domicile_api::region::BucketCriteria;
-use domicile_buckets::{Element, Question, Store, location};
+use domicile_buckets::{XmlElement, S3Request, ObjectStoreClient, parse_bucket_location};
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// The result of inspecting a bucket's configuration.
@@ -30,18 +30,18 @@ const ARCHIVE_STORAGE_CLASSES: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
 ///
 /// Fails if the object store is unreachable, the bucket does not exist, or the credentials are
 /// rejected.
-pub async fn inspect_bucket(client: &Store, backup_prefix: &str) -> Result<BucketInspection, TargetError> {
+pub async fn inspect_bucket(client: &ObjectStoreClient, backup_prefix: &str) -> Result<BucketInspection, TargetError> {
     let mut inspection = BucketInspection::default();
     let region = get_subresource(client, "location", GET_LOCATION, &mut inspection.denied).await?;
-    inspection.observed.region = region.as_ref().and_then(location).map(str::to_owned);
-    if region.is_some() && inspection.observed.region.is_none() && client.amazon {
+    inspection.observed.region = region.as_ref().and_then(parse_bucket_location).map(str::to_owned);
+    if region.is_some() && inspection.observed.region.is_none() && client.is_aws {
         inspection.observed.region = Some("us-east-1".to_owned());
     }
     if let Some(rules) = get_subresource(client, "replication", GET_REPLICATION, &mut inspection.denied).await? {
         inspection.observed.replicated_to = replication_destinations(&rules);
     }
     let versioning = get_subresource(client, "versioning", GET_VERSIONING, &mut inspection.denied).await?;
-    inspection.observed.versions = versioning.is_some_and(|v| !v.text_of("Status").is_empty());
+    inspection.observed.versions = versioning.is_some_and(|v| !v.child_text("Status").is_empty());
     let lock = get_subresource(client, "object-lock", GET_OBJECT_LOCK, &mut inspection.denied).await?;
     inspection.observed.lock_days = lock.as_ref().and_then(lock_days);
     let rules = match get_subresource(client, "lifecycle", GET_LIFECYCLE, &mut inspection.denied).await {
@@ -50,8 +50,8 @@ pub async fn inspect_bucket(client: &Store, backup_prefix: &str) -> Result<Bucke
         rules => rules?,
     };
     if let Some(rules) = rules {
-        let min_days = |rule_days: fn(&Element) -> Option<i32>| {
-            let rules = rules.all("Rule").filter(|rule| rule_applies(rule, backup_prefix));
+        let min_days = |rule_days: fn(&XmlElement) -> Option<i32>| {
+            let rules = rules.children_named("Rule").filter(|rule| rule_applies(rule, backup_prefix));
             rules.filter_map(rule_days).min()
         };
         inspection.observed.expires_after_days = min_days(expiration_days);
@@ -63,12 +63,12 @@ pub async fn inspect_bucket(client: &Store, backup_prefix: &str) -> Result<Bucke
 /// Reads one bucket subresource. Returns `None` if it is not set or access is denied, and records a
 /// denial in `denied`.
 async fn get_subresource(
-    client: &Store,
+    client: &ObjectStoreClient,
     subresource: &str,
     operation: &'static str,
     denied: &mut Vec<&'static str>,
-) -> Result<Option<Element>, TargetError> {
-    match client.ask(Question::get(&[(subresource, "")], operation)).await {
+) -> Result<Option<XmlElement>, TargetError> {
+    match client.send(S3Request::get(&[(subresource, "")], operation)).await {
         Ok(response) => Ok(Some(response)),
         Err(error) if error.code == "AccessDenied" => {
             denied.push(operation);
@@ -80,14 +80,14 @@ async fn get_subresource(
     }
 }
 
-fn replication_destinations(rules: &Element) -> Vec<String> {
+fn replication_destinations(rules: &XmlElement) -> Vec<String> {
     let enabled = rules
-        .all("Rule")
-        .filter(|r| r.text_of("Status") == "Enabled");
+        .children_named("Rule")
+        .filter(|r| r.child_text("Status") == "Enabled");
     let mut buckets: Vec<String> = enabled
         .map(|rule| {
             let destination = rule.child("Destination");
-            let arn = destination.map_or("", |destination| destination.text_of("Bucket"));
+            let arn = destination.map_or("", |destination| destination.child_text("Bucket"));
             let bucket = arn.rsplit(':').next().unwrap_or_default();
             let is_name_char = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
             if !bucket.is_empty() && bucket.len() <= 63 && bucket.chars().all(is_name_char) {
@@ -103,37 +103,37 @@ fn replication_destinations(rules: &Element) -> Vec<String> {
     buckets
 }
 
-fn lock_days(lock: &Element) -> Option<i32> {
+fn lock_days(lock: &XmlElement) -> Option<i32> {
     let retention = lock.child("Rule")?.child("DefaultRetention")?;
-    let days = retention.text_of("Days").parse::<i32>().ok();
-    let years = retention.text_of("Years").parse::<i32>().ok();
+    let days = retention.child_text("Days").parse::<i32>().ok();
+    let years = retention.child_text("Years").parse::<i32>().ok();
     days.or_else(|| years.map(|years| years.saturating_mul(366)))
 }
 
 /// Returns whether a lifecycle rule applies to any object under `backup_prefix`. Backup objects
 /// have no tags.
-fn rule_applies(rule: &Element, backup_prefix: &str) -> bool {
+fn rule_applies(rule: &XmlElement, backup_prefix: &str) -> bool {
     let filter = rule.child("Filter");
     let conjunction = filter.and_then(|filter| filter.child("And"));
     let conditions = conjunction.or(filter).unwrap_or(rule);
-    let prefix = conditions.text_of("Prefix");
+    let prefix = conditions.child_text("Prefix");
     let overlaps = backup_prefix.starts_with(prefix) || prefix.starts_with(backup_prefix);
-    rule.text_of("Status") == "Enabled" && conditions.child("Tag").is_none() && overlaps
+    rule.child_text("Status") == "Enabled" && conditions.child("Tag").is_none() && overlaps
 }
 
-fn expiration_days(rule: &Element) -> Option<i32> {
+fn expiration_days(rule: &XmlElement) -> Option<i32> {
     action_days(rule.child("Expiration")?)
 }
 
-fn archive_transition_days(rule: &Element) -> Option<i32> {
-    let transitions = rule.all("Transition");
-    let transitions = transitions.filter(|transition| ARCHIVE_STORAGE_CLASSES.contains(&transition.text_of("StorageClass")));
+fn archive_transition_days(rule: &XmlElement) -> Option<i32> {
+    let transitions = rule.children_named("Transition");
+    let transitions = transitions.filter(|transition| ARCHIVE_STORAGE_CLASSES.contains(&transition.child_text("StorageClass")));
     transitions.filter_map(action_days).min()
 }
 
 /// Returns the object age in days at which a lifecycle action applies. An action with a fixed date
 /// counts as immediate.
-fn action_days(action: &Element) -> Option<i32> {
+fn action_days(action: &XmlElement) -> Option<i32> {
     let days = action.child("Days").and_then(|days| days.text.parse().ok());
     days.or_else(|| action.child("Date").map(|_| 0))
 }
@@ -267,7 +267,7 @@ mod tests {
     fn detects_lifecycle_rules_that_affect_backups() {
         let rule = |filter: &str, action: &str| {
             let xml = format!("<Rule>{filter}<Status>Enabled</Status>{action}</Rule>");
-            Element::parse(xml.as_bytes()).unwrap()
+            XmlElement::parse(xml.as_bytes()).unwrap()
         };
         let evaluate = |filter: &str, action: &str| {
             let rule = rule(filter, action);

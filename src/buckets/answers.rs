@@ -3,20 +3,20 @@
 //!
 //! A response to a different operation must never be mistaken for an empty result.
 
-use crate::fault::Fault;
-use crate::xml::Element;
+use crate::fault::S3Error;
+use crate::xml::XmlElement;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Root element of an object listing.
-const OBJECTS: &str = "ListBucketResult";
+const OBJECT_LIST_ROOT: &str = "ListBucketResult";
 /// Root element of a version listing.
-const VERSIONS: &str = "ListVersionsResult";
+const VERSION_LIST_ROOT: &str = "ListVersionsResult";
 /// The expected root element for each bucket-level query parameter. Any other document would look
 /// like an empty result, such as the list of all buckets from an object store that interprets the
 /// URL as its service root.
-const ANSWERS: [(&str, &str); 8] = [
-    ("versions", VERSIONS),
-    ("list-type", OBJECTS),
+const EXPECTED_ROOTS: [(&str, &str); 8] = [
+    ("versions", VERSION_LIST_ROOT),
+    ("list-type", OBJECT_LIST_ROOT),
     ("uploads", "ListMultipartUploadsResult"),
     ("delete", "DeleteResult"),
     ("versioning", "VersioningConfiguration"),
@@ -26,7 +26,7 @@ const ANSWERS: [(&str, &str); 8] = [
 ];
 /// Subresources that some object stores do not support, and for which they return a plain object
 /// listing.
-const UNKNOWN: [&str; 5] = [
+const OPTIONAL_SUBRESOURCES: [&str; 5] = [
     "versions",
     "versioning",
     "replication",
@@ -34,7 +34,7 @@ const UNKNOWN: [&str; 5] = [
     "object-lock",
 ];
 /// Element names in a version listing of Google Cloud Storage, with their S3 equivalents.
-const GOOGLES: [(&str, &str); 3] = [
+const GCS_TO_S3_ELEMENTS: [(&str, &str); 3] = [
     ("Generation", "VersionId"),
     ("NextMarker", "NextKeyMarker"),
     ("NextGenerationMarker", "NextVersionIdMarker"),
@@ -45,47 +45,47 @@ const GOOGLES: [(&str, &str); 3] = [
 ///
 /// Fails with `NotImplemented` if the object store ignored the subresource, and with a protocol
 /// error for any other mismatch.
-pub fn accept(
-    answer: Element,
+pub fn validate_response(
+    response: XmlElement,
     query: &[(&str, &str)],
-    (bucket, doing, google): (&str, &str, bool),
-) -> Result<Element, Fault> {
-    let mut known = ANSWERS.iter();
-    let of = known.find(|(what, _)| query.iter().any(|(asked, _)| asked == what));
-    let name = answer.child("Name").map(|name| name.text.as_str());
-    let Some((what, expected)) = of else {
-        return Ok(answer);
+    (bucket, operation, is_gcs): (&str, &str, bool),
+) -> Result<XmlElement, S3Error> {
+    let mut roots = EXPECTED_ROOTS.iter();
+    let entry = roots.find(|(subresource, _)| query.iter().any(|(param, _)| param == subresource));
+    let name = response.child("Name").map(|name| name.text.as_str());
+    let Some((subresource, expected)) = entry else {
+        return Ok(response);
     };
-    if answer.name == *expected && name.is_none_or(|name| name == bucket) {
-        return Ok(answer);
+    if response.name == *expected && name.is_none_or(|name| name == bucket) {
+        return Ok(response);
     }
-    if answer.name == OBJECTS && name == Some(bucket) {
-        if google && *what == "versions" {
-            return Ok(as_amazon(answer));
+    if response.name == OBJECT_LIST_ROOT && name == Some(bucket) {
+        if is_gcs && *subresource == "versions" {
+            return Ok(convert_gcs_version_list(response));
         }
-        if UNKNOWN.contains(what) {
-            let words = format!("the object store does not support the request to {doing}");
-            return Err(Fault {
+        if OPTIONAL_SUBRESOURCES.contains(subresource) {
+            let message = format!("the object store does not support the request to {operation}");
+            return Err(S3Error {
                 code: "NotImplemented".into(),
-                failure: TargetError::new(FailureReason::Refused, words),
+                failure: TargetError::new(FailureReason::Refused, message),
             });
         }
     }
-    let words = format!(
+    let message = format!(
         "the endpoint returned a response that is not for bucket {bucket}; check the endpoint URL"
     );
-    Err(TargetError::new(FailureReason::Protocol, words).mark_maybe_applied().into())
+    Err(TargetError::new(FailureReason::Protocol, message).mark_maybe_applied().into())
 }
 
 /// Converts a version listing of Google Cloud Storage to the S3 format.
-fn as_amazon(mut list: Element) -> Element {
-    let rename = |element: &mut Element| {
-        let amazons = GOOGLES.iter().find(|(googles, _)| element.name == *googles);
-        if let Some((_, amazons)) = amazons {
-            (*amazons).clone_into(&mut element.name);
+fn convert_gcs_version_list(mut list: XmlElement) -> XmlElement {
+    let rename = |element: &mut XmlElement| {
+        let s3_name = GCS_TO_S3_ELEMENTS.iter().find(|(gcs_name, _)| element.name == *gcs_name);
+        if let Some((_, s3_name)) = s3_name {
+            (*s3_name).clone_into(&mut element.name);
         }
     };
-    VERSIONS.clone_into(&mut list.name);
+    VERSION_LIST_ROOT.clone_into(&mut list.name);
     for child in &mut list.children {
         rename(child);
         child.children.iter_mut().for_each(rename);
@@ -97,64 +97,64 @@ fn as_amazon(mut list: Element) -> Element {
 mod tests {
     use super::*;
 
-    fn accepted(text: &str, what: &str, google: bool) -> Result<Element, Fault> {
-        let answer = Element::parse(text.as_bytes()).unwrap_or_default();
-        accept(
-            answer,
-            &[(what, ""), ("prefix", "a/")],
-            ("photos", "do it", google),
+    fn validate(text: &str, subresource: &str, is_gcs: bool) -> Result<XmlElement, S3Error> {
+        let response = XmlElement::parse(text.as_bytes()).unwrap_or_default();
+        validate_response(
+            response,
+            &[(subresource, ""), ("prefix", "a/")],
+            ("photos", "do it", is_gcs),
         )
     }
 
     #[test]
-    fn an_answer_to_another_question_is_no_empty_list() {
-        let is = |text: &str, what: &str| accepted(text, what, false).is_ok();
+    fn rejects_response_to_other_operation() {
+        let is_valid = |text: &str, subresource: &str| validate(text, subresource, false).is_ok();
         let list = "<ListVersionsResult><Name>photos</Name></ListVersionsResult>";
-        assert!(is(list, "versions"));
-        assert!(is(&list.replace("<Name>photos</Name>", ""), "versions"));
-        assert!(!is(&list.replace("photos", "mails"), "versions"));
-        for another in [
+        assert!(is_valid(list, "versions"));
+        assert!(is_valid(&list.replace("<Name>photos</Name>", ""), "versions"));
+        assert!(!is_valid(&list.replace("photos", "mails"), "versions"));
+        for unrelated in [
             "",
             "<ListAllMyBucketsResult/>",
             "<html/>",
             "<ListBucketResult/>",
         ] {
-            for (what, _) in ANSWERS.iter().filter(|(_, name)| *name != OBJECTS) {
-                let fault = accepted(another, what, true).err().unwrap();
+            for (subresource, _) in EXPECTED_ROOTS.iter().filter(|(_, name)| *name != OBJECT_LIST_ROOT) {
+                let error = validate(unrelated, subresource, true).err().unwrap();
                 assert_eq!(
-                    fault.failure.reason,
+                    error.failure.reason,
                     FailureReason::Protocol,
-                    "{another} for {what}"
+                    "{unrelated} for {subresource}"
                 );
             }
         }
     }
 
     #[test]
-    fn a_store_that_lists_its_objects_doesnt_know_the_question() {
+    fn plain_listing_means_subresource_is_unsupported() {
         let list = "<ListBucketResult><Name>photos</Name><Contents/></ListBucketResult>";
-        for what in UNKNOWN {
-            let fault = accepted(list, what, false).err().unwrap();
-            assert!(fault.is_unknown() && fault.failure.reason == FailureReason::Refused);
+        for subresource in OPTIONAL_SUBRESOURCES {
+            let error = validate(list, subresource, false).err().unwrap();
+            assert!(error.is_not_implemented() && error.failure.reason == FailureReason::Refused);
         }
-        assert!(!accepted(list, "uploads", false).err().unwrap().is_unknown());
-        let of_others = list.replace("photos", "mails");
+        assert!(!validate(list, "uploads", false).err().unwrap().is_not_implemented());
+        let other_bucket = list.replace("photos", "mails");
         assert!(
-            !accepted(&of_others, "versions", false)
+            !validate(&other_bucket, "versions", false)
                 .err()
                 .unwrap()
-                .is_unknown()
+                .is_not_implemented()
         );
     }
 
     #[test]
-    fn googles_list_of_versions_is_read() {
+    fn converts_gcs_version_listing() {
         let list = "<ListBucketResult><Name>photos</Name><IsTruncated>true</IsTruncated><NextMarker>a/2</NextMarker>\
                     <NextGenerationMarker>9</NextGenerationMarker><Version><Key>a/1</Key><Generation>7</Generation></Version>\
                     </ListBucketResult>";
-        let read = accepted(list, "versions", true).unwrap();
-        assert_eq!(read.text_of("NextKeyMarker"), "a/2");
-        assert_eq!(read.text_of("NextVersionIdMarker"), "9");
-        assert_eq!(read.child("Version").unwrap().text_of("VersionId"), "7");
+        let converted = validate(list, "versions", true).unwrap();
+        assert_eq!(converted.child_text("NextKeyMarker"), "a/2");
+        assert_eq!(converted.child_text("NextVersionIdMarker"), "9");
+        assert_eq!(converted.child("Version").unwrap().child_text("VersionId"), "7");
     }
 }

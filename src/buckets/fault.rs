@@ -4,51 +4,51 @@
 
 use reqwest::StatusCode;
 
-use crate::region::region_name;
-use crate::xml::Element;
+use crate::region::validate_region_name;
+use crate::xml::XmlElement;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// A failed S3 request.
 #[derive(Clone, Debug)]
-pub struct Fault {
+pub struct S3Error {
     /// The S3 error code. Empty if the error did not come from the object store.
     pub code: String,
     /// The classified failure.
     pub failure: TargetError,
 }
 
-impl From<TargetError> for Fault {
+impl From<TargetError> for S3Error {
     fn from(failure: TargetError) -> Self {
         let code = String::new();
         Self { code, failure }
     }
 }
 
-impl From<Fault> for TargetError {
-    fn from(fault: Fault) -> Self {
-        fault.failure
+impl From<S3Error> for TargetError {
+    fn from(error: S3Error) -> Self {
+        error.failure
     }
 }
 
-impl Fault {
+impl S3Error {
     /// Returns whether the object store does not support the operation.
-    pub fn is_unknown(&self) -> bool {
+    pub fn is_not_implemented(&self) -> bool {
         self.code == "NotImplemented"
     }
 
     /// Returns whether the object, version or upload does not exist.
-    pub fn is_gone(&self) -> bool {
-        is_gone(&self.code)
+    pub fn is_not_found(&self) -> bool {
+        is_not_found_code(&self.code)
     }
 }
 
 /// Returns whether an S3 error code means that the object, version or upload does not exist.
-pub fn is_gone(code: &str) -> bool {
+pub fn is_not_found_code(code: &str) -> bool {
     matches!(code, "NoSuchKey" | "NoSuchVersion" | "NoSuchUpload")
 }
 
 /// Returns whether an S3 error code means that the request should be retried later.
-pub fn is_busy(code: &str) -> bool {
+pub fn is_retryable_code(code: &str) -> bool {
     matches!(
         code,
         "SlowDown"
@@ -62,32 +62,32 @@ pub fn is_busy(code: &str) -> bool {
 
 /// The details of a request that error messages mention.
 #[derive(Clone, Copy)]
-pub struct Asked<'a> {
+pub struct RequestContext<'a> {
     pub bucket: &'a str,
     /// The region that the request was signed for.
     pub region: &'a str,
     /// Description of the operation, with the permission that it requires.
-    pub doing: &'a str,
+    pub operation: &'a str,
 }
 
 /// Classifies an error response.
-pub fn fault(status: StatusCode, answer: &Element, asked: Asked<'_>) -> Fault {
-    let Asked {
+pub fn classify_error(status: StatusCode, response: &XmlElement, context: RequestContext<'_>) -> S3Error {
+    let RequestContext {
         bucket,
         region,
-        doing,
-    } = asked;
-    let code = match answer.text_of("Code") {
+        operation,
+    } = context;
+    let code = match response.child_text("Code") {
         "" if status == StatusCode::NOT_IMPLEMENTED => "NotImplemented",
         code => code,
     };
-    let message = answer.text_of("Message");
-    let late = message.starts_with("Request has expired")
-        || message.starts_with("Request is not valid yet")
-        || message.starts_with("Request is not yet valid");
-    let (reason, words) = match code {
-        "RequestTimeTooSkewed" | "RequestExpired" => (FailureReason::Credentials, clock()),
-        "AccessDenied" if late => (FailureReason::Credentials, clock()),
+    let server_message = response.child_text("Message");
+    let clock_skewed = server_message.starts_with("Request has expired")
+        || server_message.starts_with("Request is not valid yet")
+        || server_message.starts_with("Request is not yet valid");
+    let (reason, detail) = match code {
+        "RequestTimeTooSkewed" | "RequestExpired" => (FailureReason::Credentials, clock_skew_message()),
+        "AccessDenied" if clock_skewed => (FailureReason::Credentials, clock_skew_message()),
         "InvalidAccessKeyId"
         | "SignatureDoesNotMatch"
         | "InvalidToken"
@@ -103,10 +103,10 @@ pub fn fault(status: StatusCode, answer: &Element, asked: Asked<'_>) -> Fault {
         | "PermanentRedirect"
         | "TemporaryRedirect"
         | "IllegalLocationConstraintException" => {
-            (FailureReason::Missing, elsewhere(bucket, region, answer))
+            (FailureReason::Missing, wrong_region_message(bucket, region, response))
         }
-        "AuthorizationQueryParametersError" if answer.child("Region").is_some() => {
-            (FailureReason::Missing, elsewhere(bucket, region, answer))
+        "AuthorizationQueryParametersError" if response.child("Region").is_some() => {
+            (FailureReason::Missing, wrong_region_message(bucket, region, response))
         }
         "InvalidObjectState" => (
             FailureReason::Refused,
@@ -114,50 +114,50 @@ pub fn fault(status: StatusCode, answer: &Element, asked: Asked<'_>) -> Fault {
                 .into(),
         ),
         "NotImplemented" | "MethodNotAllowed" => {
-            (FailureReason::Refused, format!("the object store does not support the request to {doing}"))
+            (FailureReason::Refused, format!("the object store does not support the request to {operation}"))
         }
-        code if is_busy(code) => (FailureReason::Unreachable, busy()),
-        _ if status.is_redirection() => (FailureReason::Missing, elsewhere(bucket, region, answer)),
+        code if is_retryable_code(code) => (FailureReason::Unreachable, busy_message()),
+        _ if status.is_redirection() => (FailureReason::Missing, wrong_region_message(bucket, region, response)),
         _ if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS => {
-            (FailureReason::Unreachable, busy())
+            (FailureReason::Unreachable, busy_message())
         }
         _ if status == StatusCode::FORBIDDEN => (
             FailureReason::Refused,
             format!(
-                "the access key is not permitted to {doing}; grant this permission on bucket {bucket}"
+                "the access key is not permitted to {operation}; grant this permission on bucket {bucket}"
             ),
         ),
         _ => (
             FailureReason::Refused,
             format!(
-                "the object store rejected the request to {doing} (HTTP status {})",
+                "the object store rejected the request to {operation} (HTTP status {})",
                 status.as_u16()
             ),
         ),
     };
-    Fault {
+    S3Error {
         code: code.to_owned(),
-        failure: TargetError::new(reason, words),
+        failure: TargetError::new(reason, detail),
     }
 }
 
-fn clock() -> String {
+fn clock_skew_message() -> String {
     "the clocks of the object store and of the Kubernetes node that connects to it differ by more than 15 minutes; correct the clock \
      that is wrong"
         .into()
 }
 
-fn busy() -> String {
+fn busy_message() -> String {
     "the object store is busy or temporarily unavailable".into()
 }
 
-fn elsewhere(bucket: &str, region: &str, answer: &Element) -> String {
-    let said = match region_name(answer.text_of("Region")) {
+fn wrong_region_message(bucket: &str, region: &str, response: &XmlElement) -> String {
+    let reported = match validate_region_name(response.child_text("Region")) {
         Some(region) => format!("the object store reports that it is in {region}"),
         None => "the object store reports a different region or endpoint".into(),
     };
     format!(
-        "bucket {bucket} is not in region {region}: {said}. Correct the signingRegion field. If the endpoint field is set, check it too"
+        "bucket {bucket} is not in region {region}: {reported}. Correct the signingRegion field. If the endpoint field is set, check it too"
     )
 }
 
@@ -165,21 +165,21 @@ fn elsewhere(bucket: &str, region: &str, answer: &Element) -> String {
 mod tests {
     use super::*;
 
-    fn understood(status: u16, body: &str) -> (FailureReason, String) {
-        let asked = Asked {
+    fn classify(status: u16, body: &str) -> (FailureReason, String) {
+        let context = RequestContext {
             bucket: "photos",
             region: "us-east-1",
-            doing: "list objects (s3:ListBucketVersions)",
+            operation: "list objects (s3:ListBucketVersions)",
         };
-        let answer = Element::parse(body.as_bytes()).unwrap_or_default();
-        let failure = fault(StatusCode::from_u16(status).unwrap(), &answer, asked).failure;
+        let response = XmlElement::parse(body.as_bytes()).unwrap_or_default();
+        let failure = classify_error(StatusCode::from_u16(status).unwrap(), &response, context).failure;
         (failure.reason, failure.detail)
     }
 
     #[test]
-    fn errors_have_reasons() {
-        let error = |code: &str, more: &str| format!("<Error><Code>{code}</Code>{more}</Error>");
-        for (status, code, more, reason, words) in [
+    fn maps_error_codes_to_reasons() {
+        let error = |code: &str, extra: &str| format!("<Error><Code>{code}</Code>{extra}</Error>");
+        for (status, code, extra, reason, expected_text) in [
             (
                 403,
                 "InvalidAccessKeyId",
@@ -247,17 +247,17 @@ mod tests {
                 "400",
             ),
         ] {
-            let (found, detail) = understood(status, &error(code, more));
-            assert_eq!(found, reason, "{code}: {detail}");
-            assert!(detail.contains(words), "{code}: {detail}");
+            let (actual, detail) = classify(status, &error(code, extra));
+            assert_eq!(actual, reason, "{code}: {detail}");
+            assert!(detail.contains(expected_text), "{code}: {detail}");
             assert!(!detail.contains("secret<"), "{detail}");
         }
         // Errors from a proxy in front of the object store.
-        assert_eq!(understood(502, "<html>").0, FailureReason::Unreachable);
-        assert_eq!(understood(307, "").0, FailureReason::Missing);
-        assert_eq!(understood(403, "").0, FailureReason::Refused);
+        assert_eq!(classify(502, "<html>").0, FailureReason::Unreachable);
+        assert_eq!(classify(307, "").0, FailureReason::Missing);
+        assert_eq!(classify(403, "").0, FailureReason::Refused);
         // An invalid region name is not included in the message.
-        let strange = error("PermanentRedirect", "<Region>a b@example.org</Region>");
-        assert!(!understood(301, &strange).1.contains("example"));
+        let invalid_region = error("PermanentRedirect", "<Region>a b@example.org</Region>");
+        assert!(!classify(301, &invalid_region).1.contains("example"));
     }
 }

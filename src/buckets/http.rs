@@ -10,57 +10,57 @@ use domicile_shared::postgres::tls_client_config;
 use reqwest::header::HeaderMap;
 use reqwest::{Client, RequestBuilder, Response, StatusCode};
 
-use crate::tls::{CA_FROM, tls_failure};
+use crate::tls::{CA_FROM_REMEDY, tls_failure};
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Size limit of a buffered response. A listing of 1,000 objects takes about a tenth of it.
-pub const MOST_BYTES: usize = 16 << 20;
+pub const MAX_RESPONSE_BYTES: usize = 16 << 20;
 
 /// A fully read response with any status.
-pub struct Reply {
+pub struct BufferedResponse {
     pub status: StatusCode,
     pub headers: HeaderMap,
     pub body: Vec<u8>,
 }
 
 /// A response whose body is read in chunks, without a size limit.
-pub struct Stream {
+pub struct StreamingResponse {
     pub status: StatusCode,
     response: Response,
-    answer: Duration,
+    read_timeout: Duration,
 }
 
-impl Stream {
+impl StreamingResponse {
     /// Returns the next chunk, or `None` at the end of the body. Fails on a timeout or a lost
     /// connection.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, TargetError> {
-        let next = tokio::time::timeout(self.answer, self.response.chunk()).await;
-        let next = next.map_err(|_| silent(self.answer))?;
-        next.map_err(|e| failure(&e))
+    pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, TargetError> {
+        let chunk = tokio::time::timeout(self.read_timeout, self.response.chunk()).await;
+        let chunk = chunk.map_err(|_| timeout_failure(self.read_timeout))?;
+        chunk.map_err(|e| transport_failure(&e))
     }
 }
 
 /// An HTTP client for one server.
 #[derive(Clone)]
-pub struct Http {
+pub struct HttpClient {
     client: Client,
-    answer: Duration,
+    response_timeout: Duration,
 }
 
-impl Http {
+impl HttpClient {
     /// Creates a client that verifies the server's certificate against `ca` (PEM), or against the
     /// system roots if `ca` is `None`. Fails if the CA bundle is invalid.
-    pub fn new(ca: Option<&[u8]>, connect: Duration, answer: Duration) -> Result<Self, TargetError> {
-        let unusable = |what: String| TargetError::new(FailureReason::Credentials, what);
-        let tls = tls_client_config(ca, None).map_err(unusable)?;
+    pub fn new(ca: Option<&[u8]>, connect_timeout: Duration, response_timeout: Duration) -> Result<Self, TargetError> {
+        let credentials_error = |message: String| TargetError::new(FailureReason::Credentials, message);
+        let tls = tls_client_config(ca, None).map_err(credentials_error)?;
         let client = Client::builder()
             .tls_backend_preconfigured(tls)
-            .connect_timeout(connect)
+            .connect_timeout(connect_timeout)
             .redirect(reqwest::redirect::Policy::none())
             .no_proxy()
             .build()
-            .map_err(|_| unusable("failed to initialize the TLS client".into()))?;
-        Ok(Self { client, answer })
+            .map_err(|_| credentials_error("failed to initialize the TLS client".into()))?;
+        Ok(Self { client, response_timeout })
     }
 
     /// Returns the underlying client, for building requests.
@@ -71,80 +71,80 @@ impl Http {
 
     /// Sends a request and reads the whole response. Fails on a timeout, or if the body exceeds
     /// [`MAX_RESPONSE_BYTES`].
-    pub async fn ask(&self, request: RequestBuilder) -> Result<Reply, TargetError> {
-        self.ask_within(request, self.answer).await
+    pub async fn send(&self, request: RequestBuilder) -> Result<BufferedResponse, TargetError> {
+        self.send_with_timeout(request, self.response_timeout).await
     }
 
     /// Sends a request and returns as soon as the response headers have arrived.
-    pub async fn begin(&self, request: RequestBuilder) -> Result<Stream, TargetError> {
-        let begun = tokio::time::timeout(self.answer, request.send()).await;
-        let response = begun.map_err(|_| silent(self.answer))?;
-        let response = response.map_err(|e| failure(&e))?;
-        Ok(Stream {
+    pub async fn send_streaming(&self, request: RequestBuilder) -> Result<StreamingResponse, TargetError> {
+        let result = tokio::time::timeout(self.response_timeout, request.send()).await;
+        let response = result.map_err(|_| timeout_failure(self.response_timeout))?;
+        let response = response.map_err(|e| transport_failure(&e))?;
+        Ok(StreamingResponse {
             status: response.status(),
             response,
-            answer: self.answer,
+            read_timeout: self.response_timeout,
         })
     }
 
     /// Like [`HttpClient::send`], with a different timeout.
-    pub async fn ask_within(
+    pub async fn send_with_timeout(
         &self,
         request: RequestBuilder,
-        within: Duration,
-    ) -> Result<Reply, TargetError> {
-        let asked = tokio::time::timeout(within, read(request, MOST_BYTES)).await;
-        let reply = asked.unwrap_or_else(|_| Err(silent(within)))?;
-        reply.ok_or_else(|| {
-            let words = format!(
+        timeout: Duration,
+    ) -> Result<BufferedResponse, TargetError> {
+        let result = tokio::time::timeout(timeout, send_and_buffer(request, MAX_RESPONSE_BYTES)).await;
+        let response = result.unwrap_or_else(|_| Err(timeout_failure(timeout)))?;
+        response.ok_or_else(|| {
+            let message = format!(
                 "the server's response exceeds the size limit of {} MiB",
-                MOST_BYTES >> 20
+                MAX_RESPONSE_BYTES >> 20
             );
-            TargetError::new(FailureReason::Protocol, words).mark_maybe_applied()
+            TargetError::new(FailureReason::Protocol, message).mark_maybe_applied()
         })
     }
 
     /// Like [`HttpClient::send`], but returns `None` if the body exceeds `max_bytes`.
-    pub async fn ask_at_most(
+    pub async fn send_with_size_limit(
         &self,
         request: RequestBuilder,
-        bytes: usize,
-    ) -> Result<Option<Reply>, TargetError> {
-        let asked = tokio::time::timeout(self.answer, read(request, bytes)).await;
-        asked.unwrap_or_else(|_| Err(silent(self.answer)))
+        max_bytes: usize,
+    ) -> Result<Option<BufferedResponse>, TargetError> {
+        let result = tokio::time::timeout(self.response_timeout, send_and_buffer(request, max_bytes)).await;
+        result.unwrap_or_else(|_| Err(timeout_failure(self.response_timeout)))
     }
 }
 
-async fn read(request: RequestBuilder, most: usize) -> Result<Option<Reply>, TargetError> {
-    let mut response = request.send().await.map_err(|e| failure(&e))?;
+async fn send_and_buffer(request: RequestBuilder, max_bytes: usize) -> Result<Option<BufferedResponse>, TargetError> {
+    let mut response = request.send().await.map_err(|e| transport_failure(&e))?;
     let status = response.status();
     let headers = std::mem::take(response.headers_mut());
     let mut body = Vec::new();
-    while let Some(part) = response.chunk().await.map_err(|e| failure(&e))? {
-        if body.len() + part.len() > most {
+    while let Some(chunk) = response.chunk().await.map_err(|e| transport_failure(&e))? {
+        if body.len() + chunk.len() > max_bytes {
             return Ok(None);
         }
-        body.extend_from_slice(&part);
+        body.extend_from_slice(&chunk);
     }
-    let reply = Reply {
+    let buffered = BufferedResponse {
         status,
         headers,
         body,
     };
-    Ok(Some(reply))
+    Ok(Some(buffered))
 }
 
-fn silent(within: Duration) -> TargetError {
-    let words = format!(
+fn timeout_failure(timeout: Duration) -> TargetError {
+    let message = format!(
         "timed out after {}s waiting for the server to respond",
-        within.as_secs_f32()
+        timeout.as_secs_f32()
     );
-    TargetError::new(FailureReason::Timeout, words).mark_maybe_applied()
+    TargetError::new(FailureReason::Timeout, message).mark_maybe_applied()
 }
 
 /// Converts an error by its kind only, because its text contains the URL.
-fn failure(error: &reqwest::Error) -> TargetError {
-    if let Some(failure) = tls_failure(error, CA_FROM) {
+fn transport_failure(error: &reqwest::Error) -> TargetError {
+    if let Some(failure) = tls_failure(error, CA_FROM_REMEDY) {
         return failure;
     }
     if error.is_connect() {

@@ -20,9 +20,9 @@ mod region;
 mod store;
 mod xml;
 
-pub use fault::{Fault, is_busy, is_gone};
-pub use objects::{Entry, Next, ObjectPath, Page, Upload, Version};
-pub use region::location;
+pub use fault::{S3Error, is_retryable_code, is_not_found_code};
+pub use objects::{VersionEntry, ListCursor, ObjectPath, VersionPage, MultipartUpload, ObjectVersion};
+pub use region::parse_bucket_location;
 pub use rusty_s3::Method;
-pub use store::{Question, Store};
-pub use xml::Element;
+pub use store::{S3Request, ObjectStoreClient};
+pub use xml::XmlElement;

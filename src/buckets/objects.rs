@@ -7,23 +7,23 @@ use std::fmt;
 
 use rusty_s3::Method;
 
-use crate::fault::Fault;
-use crate::store::{Question, Store};
-use crate::xml::{Element, escape};
+use crate::fault::S3Error;
+use crate::store::{S3Request, ObjectStoreClient};
+use crate::xml::{XmlElement, escape};
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Maximum number of versions per delete request and per listing page.
-pub const MANY: usize = 1000;
+pub const MAX_KEYS_PER_REQUEST: usize = 1000;
 /// Page size for listing the versions of a single object. It is small because other data subjects'
 /// objects follow in the listing.
-const FEW: usize = 100;
+const SINGLE_OBJECT_PAGE_SIZE: usize = 100;
 
 /// Selects one object by its key, or all objects under a prefix.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ObjectPath {
     /// The key or prefix.
     pub path: String,
-    pub below: bool,
+    pub is_prefix: bool,
 }
 
 impl fmt::Debug for ObjectPath {
@@ -35,8 +35,8 @@ impl fmt::Debug for ObjectPath {
 impl ObjectPath {
     /// Returns whether the key `object` is selected.
     #[must_use]
-    pub fn has(&self, object: &str) -> bool {
-        if self.below {
+    pub fn matches(&self, object: &str) -> bool {
+        if self.is_prefix {
             object.starts_with(&self.path)
         } else {
             object == self.path
@@ -46,7 +46,7 @@ impl ObjectPath {
 
 /// Identifies an object version or a delete marker.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Version {
+pub struct ObjectVersion {
     /// The object key.
     pub object: String,
     /// The version ID. `None` in an unversioned bucket, or to request a new delete marker.
@@ -55,40 +55,40 @@ pub struct Version {
 
 /// An entry of a version listing.
 #[derive(Clone)]
-pub struct Entry {
-    pub version: Version,
+pub struct VersionEntry {
+    pub version: ObjectVersion,
     /// Whether a read without a version ID returns this version.
-    pub latest: bool,
+    pub is_latest: bool,
     /// Whether this is a delete marker, which holds nothing but the key.
-    pub marker: bool,
+    pub is_delete_marker: bool,
 }
 
 /// The position at which a listing continues.
 #[derive(Clone, Default)]
-pub struct Next {
+pub struct ListCursor {
     /// The key marker, or the continuation token of an unversioned listing.
-    object: String,
+    key_marker: String,
     /// The version ID marker or upload ID marker.
-    version: String,
+    id_marker: String,
 }
 
 /// One page of a version listing.
-pub struct Page {
+pub struct VersionPage {
     /// The selected versions, grouped by object, latest first.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<VersionEntry>,
     /// `None` on the last page.
-    pub next: Option<Next>,
+    pub next: Option<ListCursor>,
 }
 
 /// An incomplete multipart upload. Its parts hold data, but do not appear in object listings.
 #[derive(Clone)]
-pub struct Upload {
+pub struct MultipartUpload {
     /// The key of the object being uploaded.
     pub object: String,
     id: String,
 }
 
-fn unreadable() -> Fault {
+fn invalid_listing_error() -> S3Error {
     TargetError::new(
         FailureReason::Protocol,
         "failed to parse the object listing returned by the object store",
@@ -96,312 +96,312 @@ fn unreadable() -> Fault {
     .into()
 }
 
-impl Store {
+impl ObjectStoreClient {
     /// Lists one page of the versions of the selected objects.
-    pub async fn versions(&self, at: &ObjectPath, from: Option<&Next>) -> Result<Page, Fault> {
-        if !at.below
-            && from.is_none()
-            && let Some(there) = self.has_object(&at.path).await?
+    pub async fn list_versions(&self, selector: &ObjectPath, cursor: Option<&ListCursor>) -> Result<VersionPage, S3Error> {
+        if !selector.is_prefix
+            && cursor.is_none()
+            && let Some(exists) = self.object_exists(&selector.path).await?
         {
-            let entry = Entry {
-                version: Version {
-                    object: at.path.clone(),
+            let entry = VersionEntry {
+                version: ObjectVersion {
+                    object: selector.path.clone(),
                     id: None,
                 },
-                latest: true,
-                marker: false,
+                is_latest: true,
+                is_delete_marker: false,
             };
-            return Ok(Page {
-                entries: there.then_some(entry).into_iter().collect(),
+            return Ok(VersionPage {
+                entries: exists.then_some(entry).into_iter().collect(),
                 next: None,
             });
         }
-        let most = if at.below { MANY } else { FEW }.to_string();
+        let max_keys = if selector.is_prefix { MAX_KEYS_PER_REQUEST } else { SINGLE_OBJECT_PAGE_SIZE }.to_string();
         let mut query = vec![
             ("versions", ""),
-            ("max-keys", most.as_str()),
-            ("prefix", at.path.as_str()),
+            ("max-keys", max_keys.as_str()),
+            ("prefix", selector.path.as_str()),
         ];
-        let (object, version) = if self.google {
+        let (object, version) = if self.is_gcs {
             ("marker", "generation-marker")
         } else {
             query.push(("encoding-type", "url"));
             ("key-marker", "version-id-marker")
         };
-        if let Some(next) = from {
-            query.push((object, &next.object));
-            if !next.version.is_empty() {
-                query.push((version, &next.version));
+        if let Some(next) = cursor {
+            query.push((object, &next.key_marker));
+            if !next.id_marker.is_empty() {
+                query.push((version, &next.id_marker));
             }
         }
-        let doing = "list object versions (s3:ListBucketVersions)";
-        let answer = match self.ask(Question::get(&query, doing)).await {
-            Err(fault) if fault.is_unknown() => return self.objects(at, from, &most).await,
-            answer => answer?,
+        let operation = "list object versions (s3:ListBucketVersions)";
+        let response = match self.send(S3Request::get(&query, operation)).await {
+            Err(error) if error.is_not_implemented() => return self.list_unversioned(selector, cursor, &max_keys).await,
+            response => response?,
         };
-        let encoded = answer.text_of("EncodingType") == "url";
+        let encoded = response.child_text("EncodingType") == "url";
         let mut entries = Vec::new();
-        let mut others = false;
-        for child in &answer.children {
-            let marker = child.name == "DeleteMarker";
-            if !marker && child.name != "Version" {
+        let mut saw_other_keys = false;
+        for child in &response.children {
+            let is_delete_marker = child.name == "DeleteMarker";
+            if !is_delete_marker && child.name != "Version" {
                 continue;
             }
-            let object = child.name_of("Key", encoded).ok_or_else(unreadable)?;
-            if !at.has(&object) {
-                others = true;
+            let object = child.decoded_child_text("Key", encoded).ok_or_else(invalid_listing_error)?;
+            if !selector.matches(&object) {
+                saw_other_keys = true;
                 continue;
             }
-            let id = child.text_of("VersionId");
+            let id = child.child_text("VersionId");
             let id = (!id.is_empty()).then(|| id.to_owned());
-            entries.push(Entry {
-                version: Version { object, id },
-                latest: child.text_of("IsLatest") != "false",
-                marker,
+            entries.push(VersionEntry {
+                version: ObjectVersion { object, id },
+                is_latest: child.child_text("IsLatest") != "false",
+                is_delete_marker,
             });
         }
-        let next = Next {
-            object: answer
-                .name_of("NextKeyMarker", encoded)
-                .ok_or_else(unreadable)?,
-            version: answer.text_of("NextVersionIdMarker").to_owned(),
+        let next = ListCursor {
+            key_marker: response
+                .decoded_child_text("NextKeyMarker", encoded)
+                .ok_or_else(invalid_listing_error)?,
+            id_marker: response.child_text("NextVersionIdMarker").to_owned(),
         };
-        page(at, &answer, entries, others, next)
+        build_page(selector, &response, entries, saw_other_keys, next)
     }
 
     /// Lists one page of objects from an object store that does not support version listings.
-    async fn objects(
+    async fn list_unversioned(
         &self,
-        at: &ObjectPath,
-        from: Option<&Next>,
-        most: &str,
-    ) -> Result<Page, Fault> {
-        self.hides_no_versions().await?;
+        selector: &ObjectPath,
+        cursor: Option<&ListCursor>,
+        max_keys: &str,
+    ) -> Result<VersionPage, S3Error> {
+        self.ensure_unversioned().await?;
         let mut query = vec![
             ("list-type", "2"),
             ("encoding-type", "url"),
-            ("max-keys", most),
-            ("prefix", at.path.as_str()),
+            ("max-keys", max_keys),
+            ("prefix", selector.path.as_str()),
         ];
-        query.extend(from.map(|next| ("continuation-token", next.object.as_str())));
-        let answer = self
-            .ask(Question::get(&query, "list objects (s3:ListBucket)"))
+        query.extend(cursor.map(|next| ("continuation-token", next.key_marker.as_str())));
+        let response = self
+            .send(S3Request::get(&query, "list objects (s3:ListBucket)"))
             .await?;
-        let encoded = answer.text_of("EncodingType") == "url";
+        let encoded = response.child_text("EncodingType") == "url";
         let mut entries = Vec::new();
-        let mut others = false;
-        for object in answer.all("Contents") {
-            let object = object.name_of("Key", encoded).ok_or_else(unreadable)?;
-            if !at.has(&object) {
-                others = true;
+        let mut saw_other_keys = false;
+        for object in response.children_named("Contents") {
+            let object = object.decoded_child_text("Key", encoded).ok_or_else(invalid_listing_error)?;
+            if !selector.matches(&object) {
+                saw_other_keys = true;
                 continue;
             }
-            entries.push(Entry {
-                version: Version { object, id: None },
-                latest: true,
-                marker: false,
+            entries.push(VersionEntry {
+                version: ObjectVersion { object, id: None },
+                is_latest: true,
+                is_delete_marker: false,
             });
         }
-        let next = Next {
-            object: answer.text_of("NextContinuationToken").to_owned(),
-            version: String::new(),
+        let next = ListCursor {
+            key_marker: response.child_text("NextContinuationToken").to_owned(),
+            id_marker: String::new(),
         };
-        page(at, &answer, entries, others, next)
+        build_page(selector, &response, entries, saw_other_keys, next)
     }
 
     /// Fails if the bucket is versioned. Versions that cannot be listed would keep a data subject's
     /// data after an erasure.
-    async fn hides_no_versions(&self) -> Result<(), Fault> {
-        let question = Question::get(
+    async fn ensure_unversioned(&self) -> Result<(), S3Error> {
+        let request = S3Request::get(
             &[("versioning", "")],
             "read the versioning configuration (s3:GetBucketVersioning)",
         );
-        match self.ask(question).await {
-            Ok(answer) if !answer.text_of("Status").is_empty() => {
-                let words = "the bucket is versioned, but the object store does not support listing object versions; erase the data \
+        match self.send(request).await {
+            Ok(response) if !response.child_text("Status").is_empty() => {
+                let message = "the bucket is versioned, but the object store does not support listing object versions; erase the data \
                      subject's objects manually";
-                Err(TargetError::new(FailureReason::Refused, words).into())
+                Err(TargetError::new(FailureReason::Refused, message).into())
             }
-            Err(fault) if !fault.is_unknown() => Err(fault),
+            Err(error) if !error.is_not_implemented() => Err(error),
             _ => Ok(()),
         }
     }
 
     /// Deletes versions, and returns the S3 error code of each version that was not deleted. In a
     /// versioned bucket, an entry without a version ID adds a delete marker.
-    pub async fn delete(&self, versions: &[&Version]) -> Result<HashMap<Version, String>, Fault> {
-        let mut kept = HashMap::new();
-        for some in versions.chunks(MANY) {
-            let mut list = String::from(
+    pub async fn delete_versions(&self, versions: &[&ObjectVersion]) -> Result<HashMap<ObjectVersion, String>, S3Error> {
+        let mut undeleted = HashMap::new();
+        for batch in versions.chunks(MAX_KEYS_PER_REQUEST) {
+            let mut body = String::from(
                 "<Delete xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"><Quiet>true</Quiet>",
             );
-            let mut listed = 0;
-            for version in some {
+            let mut count = 0;
+            for version in batch {
                 let Some(object) = escape(&version.object) else {
-                    self.delete_one(version, &mut kept).await?;
+                    self.delete_one(version, &mut undeleted).await?;
                     continue;
                 };
-                listed += 1;
-                list.extend(["<Object><Key>", &object, "</Key>"]);
+                count += 1;
+                body.extend(["<Object><Key>", &object, "</Key>"]);
                 if let Some(id) = version.id.as_deref().and_then(escape) {
-                    list.extend(["<VersionId>", &id, "</VersionId>"]);
+                    body.extend(["<VersionId>", &id, "</VersionId>"]);
                 }
-                list.push_str("</Object>");
+                body.push_str("</Object>");
             }
-            list.push_str("</Delete>");
-            if listed == 0 {
+            body.push_str("</Delete>");
+            if count == 0 {
                 continue;
             }
-            let answer = self
-                .ask(Question {
+            let response = self
+                .send(S3Request {
                     method: Method::Post,
                     object: None,
                     query: &[("delete", "")],
-                    body: Some(&list),
-                    doing: "delete objects and their versions (s3:DeleteObject, s3:DeleteObjectVersion)",
+                    body: Some(&body),
+                    operation: "delete objects and their versions (s3:DeleteObject, s3:DeleteObjectVersion)",
                 })
                 .await
-                .map_err(perhaps)?;
-            for error in answer.all("Error") {
-                take_error(error, some, &mut kept)?;
+                .map_err(mark_outcome_unknown)?;
+            for error in response.children_named("Error") {
+                record_delete_error(error, batch, &mut undeleted)?;
             }
         }
-        Ok(kept)
+        Ok(undeleted)
     }
 
     /// Deletes a version whose key cannot be represented in XML, by putting the key in the URL.
     async fn delete_one(
         &self,
-        version: &Version,
-        kept: &mut HashMap<Version, String>,
-    ) -> Result<(), Fault> {
+        version: &ObjectVersion,
+        undeleted: &mut HashMap<ObjectVersion, String>,
+    ) -> Result<(), S3Error> {
         let id = version.id.as_deref();
         let query: Vec<(&str, &str)> = id.map(|id| ("versionId", id)).into_iter().collect();
-        let deleted = self
-            .ask(Question {
+        let result = self
+            .send(S3Request {
                 method: Method::Delete,
                 object: Some(&version.object),
                 query: &query,
                 body: None,
-                doing: "delete objects and their versions (s3:DeleteObject, s3:DeleteObjectVersion)",
+                operation: "delete objects and their versions (s3:DeleteObject, s3:DeleteObjectVersion)",
             })
             .await;
-        match deleted {
-            Err(fault) if fault.failure.reason == FailureReason::Refused => {
-                kept.insert(version.clone(), fault.code);
+        match result {
+            Err(error) if error.failure.reason == FailureReason::Refused => {
+                undeleted.insert(version.clone(), error.code);
             }
-            deleted => drop(deleted.map_err(perhaps)?),
+            result => drop(result.map_err(mark_outcome_unknown)?),
         }
         Ok(())
     }
 
     /// Lists one page of all incomplete multipart uploads in the bucket. No prefix is used: there
     /// are few uploads, and some object stores match only complete keys.
-    pub async fn uploads(&self, from: Option<&Next>) -> Result<(Vec<Upload>, Option<Next>), Fault> {
+    pub async fn list_uploads(&self, cursor: Option<&ListCursor>) -> Result<(Vec<MultipartUpload>, Option<ListCursor>), S3Error> {
         let mut query = vec![("uploads", ""), ("encoding-type", "url")];
-        if let Some(next) = from {
-            query.push(("key-marker", &next.object));
-            query.push(("upload-id-marker", &next.version));
+        if let Some(next) = cursor {
+            query.push(("key-marker", &next.key_marker));
+            query.push(("upload-id-marker", &next.id_marker));
         }
-        let doing = "list incomplete multipart uploads (s3:ListBucketMultipartUploads)";
-        let answer = match self.ask(Question::get(&query, doing)).await {
-            Err(fault) if fault.is_unknown() => return Ok((Vec::new(), None)),
-            answer => answer?,
+        let operation = "list incomplete multipart uploads (s3:ListBucketMultipartUploads)";
+        let response = match self.send(S3Request::get(&query, operation)).await {
+            Err(error) if error.is_not_implemented() => return Ok((Vec::new(), None)),
+            response => response?,
         };
-        let encoded = answer.text_of("EncodingType") == "url";
-        let uploads = answer.all("Upload").map(|upload| {
-            Some(Upload {
-                object: upload.name_of("Key", encoded)?,
-                id: upload.text_of("UploadId").to_owned(),
+        let encoded = response.child_text("EncodingType") == "url";
+        let uploads = response.children_named("Upload").map(|upload| {
+            Some(MultipartUpload {
+                object: upload.decoded_child_text("Key", encoded)?,
+                id: upload.child_text("UploadId").to_owned(),
             })
         });
-        let uploads: Option<Vec<Upload>> = uploads.collect();
-        let next = Next {
-            object: answer
-                .name_of("NextKeyMarker", encoded)
-                .ok_or_else(unreadable)?,
-            version: answer.text_of("NextUploadIdMarker").to_owned(),
+        let uploads: Option<Vec<MultipartUpload>> = uploads.collect();
+        let next = ListCursor {
+            key_marker: response
+                .decoded_child_text("NextKeyMarker", encoded)
+                .ok_or_else(invalid_listing_error)?,
+            id_marker: response.child_text("NextUploadIdMarker").to_owned(),
         };
-        let more = answer.text_of("IsTruncated") == "true" && !next.object.is_empty();
-        Ok((uploads.ok_or_else(unreadable)?, more.then_some(next)))
+        let has_more = response.child_text("IsTruncated") == "true" && !next.key_marker.is_empty();
+        Ok((uploads.ok_or_else(invalid_listing_error)?, has_more.then_some(next)))
     }
 
     /// Aborts a multipart upload and removes its parts.
-    pub async fn abort(&self, upload: &Upload) -> Result<(), Fault> {
-        let doing = "abort incomplete multipart uploads (s3:AbortMultipartUpload)";
-        let aborted = self.ask_upload(upload, Method::Delete, doing).await;
-        aborted.map(drop).map_err(perhaps)
+    pub async fn abort_upload(&self, upload: &MultipartUpload) -> Result<(), S3Error> {
+        let operation = "abort incomplete multipart uploads (s3:AbortMultipartUpload)";
+        let result = self.send_upload_request(upload, Method::Delete, operation).await;
+        result.map(drop).map_err(mark_outcome_unknown)
     }
 
     /// Returns whether an upload exists. Some object stores list uploads of other buckets, or
     /// uploads that no longer exist.
-    pub async fn has_upload(&self, upload: &Upload) -> Result<bool, Fault> {
-        let doing = "list the parts of incomplete multipart uploads (s3:ListMultipartUploadParts)";
-        match self.ask_upload(upload, Method::Get, doing).await {
-            Err(fault) if fault.is_gone() => Ok(false),
-            answer => answer.map(|_| true),
+    pub async fn upload_exists(&self, upload: &MultipartUpload) -> Result<bool, S3Error> {
+        let operation = "list the parts of incomplete multipart uploads (s3:ListMultipartUploadParts)";
+        match self.send_upload_request(upload, Method::Get, operation).await {
+            Err(error) if error.is_not_found() => Ok(false),
+            response => response.map(|_| true),
         }
     }
 
-    async fn ask_upload(
+    async fn send_upload_request(
         &self,
-        upload: &Upload,
+        upload: &MultipartUpload,
         method: Method,
-        doing: &str,
-    ) -> Result<Element, Fault> {
-        let question = Question {
+        operation: &str,
+    ) -> Result<XmlElement, S3Error> {
+        let request = S3Request {
             method,
             object: Some(&upload.object),
             query: &[("uploadId", &upload.id)],
             body: None,
-            doing,
+            operation,
         };
-        self.ask(question).await
+        self.send(request).await
     }
 }
 
 /// Builds a page. Fails if the listing is truncated but has no continuation marker.
-fn page(
-    at: &ObjectPath,
-    answer: &Element,
-    entries: Vec<Entry>,
-    others: bool,
-    next: Next,
-) -> Result<Page, Fault> {
+fn build_page(
+    selector: &ObjectPath,
+    response: &XmlElement,
+    entries: Vec<VersionEntry>,
+    saw_other_keys: bool,
+    next: ListCursor,
+) -> Result<VersionPage, S3Error> {
     // Once another key appears, all versions of a single object have been listed.
-    let over = !at.below && others;
-    let more = answer.text_of("IsTruncated") == "true" && !over;
-    if more && next.object.is_empty() {
-        return Err(unreadable());
+    let exhausted = !selector.is_prefix && saw_other_keys;
+    let has_more = response.child_text("IsTruncated") == "true" && !exhausted;
+    if has_more && next.key_marker.is_empty() {
+        return Err(invalid_listing_error());
     }
-    let next = more.then_some(next);
-    Ok(Page { entries, next })
+    let next = has_more.then_some(next);
+    Ok(VersionPage { entries, next })
 }
 
 /// Records one error of a batch delete. Fails if the error matches no version, because it could
 /// then apply to any of them.
-fn take_error(
-    error: &Element,
-    of: &[&Version],
-    kept: &mut HashMap<Version, String>,
-) -> Result<(), Fault> {
-    let (object, id) = (error.text_of("Key"), error.text_of("VersionId"));
-    let mut named = false;
-    for version in of {
+fn record_delete_error(
+    error: &XmlElement,
+    batch: &[&ObjectVersion],
+    undeleted: &mut HashMap<ObjectVersion, String>,
+) -> Result<(), S3Error> {
+    let (object, id) = (error.child_text("Key"), error.child_text("VersionId"));
+    let mut matched = false;
+    for version in batch {
         if version.object == object && (id.is_empty() || version.id.as_deref() == Some(id)) {
-            named = true;
-            kept.insert((*version).clone(), error.text_of("Code").to_owned());
+            matched = true;
+            undeleted.insert((*version).clone(), error.child_text("Code").to_owned());
         }
     }
-    if named {
+    if matched {
         return Ok(());
     }
-    let words = "the object store failed to delete some objects and did not report which ones";
-    Err(TargetError::new(FailureReason::Protocol, words).mark_maybe_applied().into())
+    let message = "the object store failed to delete some objects and did not report which ones";
+    Err(TargetError::new(FailureReason::Protocol, message).mark_maybe_applied().into())
 }
 
 /// Marks the operation as possibly applied despite the error.
-fn perhaps(fault: Fault) -> Fault {
-    let failure = fault.failure.mark_maybe_applied();
-    Fault { failure, ..fault }
+fn mark_outcome_unknown(error: S3Error) -> S3Error {
+    let failure = error.failure.mark_maybe_applied();
+    S3Error { failure, ..error }
 }

@@ -17,36 +17,36 @@ use reqwest::{RequestBuilder, StatusCode};
 use rusty_s3::{Bucket, Method, UrlStyle, signing};
 use tokio::sync::OnceCell;
 
-use crate::answers::accept;
-use crate::fault::{Asked, Fault, fault};
-use crate::http::{Http, Stream};
-use crate::objects::Version;
-use crate::xml::Element;
+use crate::answers::validate_response;
+use crate::fault::{RequestContext, S3Error, classify_error};
+use crate::http::{HttpClient, StreamingResponse};
+use crate::objects::ObjectVersion;
+use crate::xml::XmlElement;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Validity of a signature. Object stores tolerate the same amount of clock skew.
-const SIGNED_FOR: u64 = 900;
+const SIGNATURE_TTL_SECONDS: u64 = 900;
 /// Reading an error response stops after this many bytes.
-const LONGEST_ERROR: usize = 1 << 16;
+const MAX_ERROR_BODY_BYTES: usize = 1 << 16;
 /// Maximum number of attempts while the object store is busy.
-const TRIES: u32 = 4;
+const MAX_ATTEMPTS: u32 = 4;
 /// Host suffixes of Amazon S3, which reports its bucket configuration reliably and supports
 /// virtual-hosted-style URLs.
-const AMAZON: [&str; 3] = [".amazonaws.com", ".amazonaws.com.cn", ".amazonaws.eu"];
+const AWS_HOST_SUFFIXES: [&str; 3] = [".amazonaws.com", ".amazonaws.com.cn", ".amazonaws.eu"];
 
 /// The host of Google Cloud Storage.
-const GOOGLE: &str = "storage.googleapis.com";
+const GCS_HOST: &str = "storage.googleapis.com";
 
 /// A client for one bucket, with a fixed set of credentials.
-pub struct Store {
+pub struct ObjectStoreClient {
     bucket: Bucket,
-    key: String,
-    secret: String,
-    http: Http,
+    access_key_id: String,
+    secret_access_key: String,
+    http: HttpClient,
     /// Whether the endpoint is Amazon S3.
-    pub amazon: bool,
+    pub is_aws: bool,
     /// Whether the endpoint is Google Cloud Storage, which has its own format for version listings.
-    pub google: bool,
+    pub is_gcs: bool,
     /// Whether the bucket reports that versioning was never enabled. Versioning can be enabled at
     /// any time, so this is preset to `false` unless the client is used for a single batch.
     unversioned: OnceCell<bool>,
@@ -56,7 +56,7 @@ pub struct Store {
 
 /// An unsigned S3 request.
 #[derive(Clone, Copy)]
-pub struct Question<'a> {
+pub struct S3Request<'a> {
     pub method: Method,
     /// The object key, or `None` for a bucket-level request.
     pub object: Option<&'a str>,
@@ -65,53 +65,53 @@ pub struct Question<'a> {
     /// XML request body.
     pub body: Option<&'a str>,
     /// Description of the operation for error messages, with the permission that it requires.
-    pub doing: &'a str,
+    pub operation: &'a str,
 }
 
-impl<'a> Question<'a> {
+impl<'a> S3Request<'a> {
     /// Creates a bucket-level GET request.
-    pub fn get(query: &'a [(&'a str, &'a str)], doing: &'a str) -> Self {
+    pub fn get(query: &'a [(&'a str, &'a str)], operation: &'a str) -> Self {
         Self {
             method: Method::Get,
             object: None,
             query,
             body: None,
-            doing,
+            operation,
         }
     }
 
     /// Creates a request for an object's content.
-    pub fn object(object: &'a str, doing: &'a str) -> Self {
+    pub fn get_object(object: &'a str, operation: &'a str) -> Self {
         Self {
             object: Some(object),
-            ..Self::get(&[], doing)
+            ..Self::get(&[], operation)
         }
     }
 }
 
-impl Store {
+impl ObjectStoreClient {
     /// Creates a client from the bucket's settings and an access key. Fails if the endpoint is not
     /// a valid URL.
     pub fn new(
-        place: &ObjectStore,
+        config: &ObjectStore,
         (key, secret): (&str, &str),
-        http: Http,
+        http: HttpClient,
     ) -> Result<Self, TargetError> {
-        let (bucket, amazon) = bucket(place).ok_or_else(|| {
+        let (bucket, is_aws) = resolve_bucket(config).ok_or_else(|| {
             TargetError::new(
                 FailureReason::Missing,
                 "the object store endpoint is not a valid URL",
             )
         })?;
         let host = bucket.base_url().host_str();
-        let google = host.is_some_and(|host| host.ends_with(GOOGLE));
+        let is_gcs = host.is_some_and(|host| host.ends_with(GCS_HOST));
         Ok(Self {
             bucket,
-            google,
-            key: key.trim().to_owned(),
-            secret: secret.trim().to_owned(),
+            is_gcs,
+            access_key_id: key.trim().to_owned(),
+            secret_access_key: secret.trim().to_owned(),
             http,
-            amazon,
+            is_aws,
             unversioned: OnceCell::new_with(Some(false)),
             may_read: AtomicBool::new(true),
         })
@@ -128,12 +128,12 @@ impl Store {
         }
     }
 
-    pub(crate) fn http(&self) -> &Http {
+    pub(crate) fn http(&self) -> &HttpClient {
         &self.http
     }
 
     /// Returns the bucket's name.
-    pub fn name(&self) -> &str {
+    pub fn bucket_name(&self) -> &str {
         self.bucket.name()
     }
 
@@ -144,94 +144,94 @@ impl Store {
 
     /// Sends a request and parses its XML response, retrying with backoff while the object store is
     /// busy.
-    pub async fn ask(&self, question: Question<'_>) -> Result<Element, Fault> {
-        let mut tries = Tries::default();
+    pub async fn send(&self, request: S3Request<'_>) -> Result<XmlElement, S3Error> {
+        let mut retry = RetryState::default();
         loop {
-            let answer = self.ask_once(question).await;
-            if !tries.again(&answer).await {
-                return answer;
+            let result = self.send_once(request).await;
+            if !retry.should_retry(&result).await {
+                return result;
             }
         }
     }
 
     /// Like [`Self::send`], but streams the response body.
-    pub async fn read(&self, question: Question<'_>) -> Result<Stream, Fault> {
-        self.read_part(question, None).await
+    pub async fn send_streaming(&self, request: S3Request<'_>) -> Result<StreamingResponse, S3Error> {
+        self.send_ranged(request, None).await
     }
 
-    async fn read_part(&self, question: Question<'_>, part: Option<&str>) -> Result<Stream, Fault> {
-        let mut tries = Tries::default();
+    async fn send_ranged(&self, request: S3Request<'_>, range: Option<&str>) -> Result<StreamingResponse, S3Error> {
+        let mut retry = RetryState::default();
         loop {
-            let answer = self.read_once(question, part).await;
-            if !tries.again(&answer).await {
-                return answer;
+            let result = self.send_ranged_once(request, range).await;
+            if !retry.should_retry(&result).await {
+                return result;
             }
         }
     }
 
     /// Writes an object atomically. After an error, the object may still have been written.
-    pub async fn put(&self, object: &str, bytes: &Bytes) -> Result<(), Fault> {
-        let question = Question {
+    pub async fn put(&self, object: &str, bytes: &Bytes) -> Result<(), S3Error> {
+        let s3_request = S3Request {
             method: Method::Put,
-            ..Question::object(object, "write objects (s3:PutObject)")
+            ..S3Request::get_object(object, "write objects (s3:PutObject)")
         };
         // The object store verifies the body against the digest. Buckets with Object Lock require
         // it.
         let digest = STANDARD.encode(Md5::digest(bytes));
-        let mut tries = Tries::default();
+        let mut retry = RetryState::default();
         loop {
-            let url = self.signed(question, Some(&digest))?;
+            let url = self.signed_url(s3_request, Some(&digest))?;
             let request = self.http.client().put(url);
             let request = request.header("content-md5", &digest).body(bytes.clone());
-            let answer = match self.http.ask(request).await {
-                Ok(reply) if reply.status.is_success() => Ok(()),
-                Ok(reply) => self
-                    .understand(reply.status, &reply.body, question)
+            let result = match self.http.send(request).await {
+                Ok(response) if response.status.is_success() => Ok(()),
+                Ok(response) => self
+                    .parse_response(response.status, &response.body, s3_request)
                     .map(drop),
                 Err(failure) => Err(failure.into()),
             };
-            if !tries.again(&answer).await {
-                return answer;
+            if !retry.should_retry(&result).await {
+                return result;
             }
         }
     }
 
-    async fn ask_once(&self, question: Question<'_>) -> Result<Element, Fault> {
-        let reply = self.http.ask(self.request(question)?).await?;
-        self.understand(reply.status, &reply.body, question)
+    async fn send_once(&self, request: S3Request<'_>) -> Result<XmlElement, S3Error> {
+        let response = self.http.send(self.build_request(request)?).await?;
+        self.parse_response(response.status, &response.body, request)
     }
 
     /// Returns whether an object exists in a bucket that was never versioned. This request costs
     /// less than a listing. Returns `None` if only a listing can determine the result.
-    pub async fn has_object(&self, object: &str) -> Result<Option<bool>, Fault> {
-        let unversioned = self.unversioned.get_or_try_init(|| self.has_no_versions());
+    pub async fn object_exists(&self, object: &str) -> Result<Option<bool>, S3Error> {
+        let unversioned = self.unversioned.get_or_try_init(|| self.was_never_versioned());
         if !self.may_read.load(Ordering::Relaxed) || !*unversioned.await? {
             return Ok(None);
         }
-        let question = Question::object(object, "read objects (s3:GetObject)");
-        match self.read_part(question, Some("bytes=0-0")).await {
-            Ok(mut byte) => {
+        let request = S3Request::get_object(object, "read objects (s3:GetObject)");
+        match self.send_ranged(request, Some("bytes=0-0")).await {
+            Ok(mut response) => {
                 // Read the body so that the connection can be reused.
-                byte.next().await?;
+                response.next_chunk().await?;
                 Ok(Some(true))
             }
             // The object exists but is empty.
-            Err(fault) if fault.code == "InvalidRange" => Ok(Some(true)),
-            Err(fault) if fault.code == "NoSuchKey" => Ok(Some(false)),
-            Err(fault) if fault.failure.reason == FailureReason::Refused => {
-                if fault.code == "AccessDenied" {
+            Err(error) if error.code == "InvalidRange" => Ok(Some(true)),
+            Err(error) if error.code == "NoSuchKey" => Ok(Some(false)),
+            Err(error) if error.failure.reason == FailureReason::Refused => {
+                if error.code == "AccessDenied" {
                     self.may_read.store(false, Ordering::Relaxed);
                 }
                 Ok(None)
             }
-            Err(fault) => Err(fault),
+            Err(error) => Err(error),
         }
     }
 
     /// Returns whether a version was replicated to another bucket, even by a rule that has since
     /// been removed. Returns `None` if the access key cannot read the replication status.
-    pub async fn was_copied(&self, version: &Version) -> Result<Option<bool>, TargetError> {
-        let unversioned = self.unversioned.get_or_try_init(|| self.has_no_versions());
+    pub async fn was_replicated(&self, version: &ObjectVersion) -> Result<Option<bool>, TargetError> {
+        let unversioned = self.unversioned.get_or_try_init(|| self.was_never_versioned());
         // Replication requires versioning.
         if *unversioned.await? {
             return Ok(Some(false));
@@ -241,67 +241,67 @@ impl Store {
         }
         let id = version.id.as_deref().map(|id| ("versionId", id));
         let query: Vec<(&str, &str)> = id.into_iter().collect();
-        let question = Question {
+        let s3_request = S3Request {
             method: Method::Head,
             query: &query,
-            ..Question::object(
+            ..S3Request::get_object(
                 &version.object,
                 "read object versions (s3:GetObjectVersion)",
             )
         };
-        let Ok(request) = self.request(question) else {
+        let Ok(request) = self.build_request(s3_request) else {
             return Ok(None);
         };
-        let reply = self.http.ask(request).await?;
-        if reply.status == StatusCode::FORBIDDEN {
+        let response = self.http.send(request).await?;
+        if response.status == StatusCode::FORBIDDEN {
             self.may_read.store(false, Ordering::Relaxed);
         }
-        if !reply.status.is_success() {
+        if !response.status.is_success() {
             return Ok(None);
         }
         // The header is missing if no replication rule applied to the version.
-        let status = reply.headers.get("x-amz-replication-status");
+        let status = response.headers.get("x-amz-replication-status");
         Ok(Some(status.is_some_and(|status| status != "FAILED")))
     }
 
     /// Returns whether the bucket reports that versioning was never enabled. An object store that
     /// cannot report this may have versions.
-    async fn has_no_versions(&self) -> Result<bool, Fault> {
-        let doing = "read the versioning configuration (s3:GetBucketVersioning)";
-        match self.ask(Question::get(&[("versioning", "")], doing)).await {
-            Ok(answer) => Ok(answer.text_of("Status").is_empty()),
-            Err(fault) if matches!(fault.failure.reason, FailureReason::Refused | FailureReason::Protocol) => {
+    async fn was_never_versioned(&self) -> Result<bool, S3Error> {
+        let operation = "read the versioning configuration (s3:GetBucketVersioning)";
+        match self.send(S3Request::get(&[("versioning", "")], operation)).await {
+            Ok(response) => Ok(response.child_text("Status").is_empty()),
+            Err(error) if matches!(error.failure.reason, FailureReason::Refused | FailureReason::Protocol) => {
                 Ok(false)
             }
-            Err(fault) => Err(fault),
+            Err(error) => Err(error),
         }
     }
 
-    async fn read_once(&self, question: Question<'_>, part: Option<&str>) -> Result<Stream, Fault> {
-        let mut request = self.request(question)?;
-        if let Some(part) = part {
-            request = request.header(RANGE, part);
+    async fn send_ranged_once(&self, s3_request: S3Request<'_>, range: Option<&str>) -> Result<StreamingResponse, S3Error> {
+        let mut request = self.build_request(s3_request)?;
+        if let Some(range) = range {
+            request = request.header(RANGE, range);
         }
-        let mut stream = self.http.begin(request).await?;
+        let mut stream = self.http.send_streaming(request).await?;
         if stream.status.is_success() {
             return Ok(stream);
         }
         let mut body = Vec::new();
-        while let Some(piece) = stream.next().await? {
-            body.extend_from_slice(&piece);
-            if body.len() > LONGEST_ERROR {
+        while let Some(chunk) = stream.next_chunk().await? {
+            body.extend_from_slice(&chunk);
+            if body.len() > MAX_ERROR_BODY_BYTES {
                 break;
             }
         }
-        let refused = self.understand(stream.status, &body, question);
-        Err(refused.err().unwrap_or_else(|| protocol(NO_S3).into()))
+        let parsed = self.parse_response(stream.status, &body, s3_request);
+        Err(parsed.err().unwrap_or_else(|| protocol_failure(INVALID_RESPONSE_MESSAGE).into()))
     }
 
     /// Builds the signed HTTP request.
-    pub(crate) fn request(&self, question: Question<'_>) -> Result<RequestBuilder, TargetError> {
-        let digest = question.body.map(|body| STANDARD.encode(Md5::digest(body)));
-        let url = self.signed(question, digest.as_deref())?;
-        let method = match question.method {
+    pub(crate) fn build_request(&self, s3_request: S3Request<'_>) -> Result<RequestBuilder, TargetError> {
+        let digest = s3_request.body.map(|body| STANDARD.encode(Md5::digest(body)));
+        let url = self.signed_url(s3_request, digest.as_deref())?;
+        let method = match s3_request.method {
             Method::Post => reqwest::Method::POST,
             Method::Delete => reqwest::Method::DELETE,
             Method::Put => reqwest::Method::PUT,
@@ -309,7 +309,7 @@ impl Store {
             Method::Head => reqwest::Method::HEAD,
         };
         let mut request = self.http.client().request(method, url);
-        if let (Some(body), Some(digest)) = (question.body, &digest) {
+        if let (Some(body), Some(digest)) = (s3_request.body, &digest) {
             request = request
                 .header(CONTENT_TYPE, "application/xml")
                 .header("content-md5", digest)
@@ -318,100 +318,100 @@ impl Store {
         Ok(request)
     }
 
-    pub(crate) fn signed(
+    pub(crate) fn signed_url(
         &self,
-        question: Question<'_>,
+        request: S3Request<'_>,
         digest: Option<&str>,
     ) -> Result<reqwest::Url, TargetError> {
         // The signing crate uses a different version of jiff, so convert through a string.
         let now = Timestamp::now().to_string().parse();
         let now = now.map_err(|_| {
-            protocol("failed to sign an S3 API call: the pod's system time is invalid")
+            protocol_failure("failed to sign an S3 API call: the pod's system time is invalid")
         })?;
-        let mut query = question.query.to_vec();
+        let mut query = request.query.to_vec();
         query.sort_unstable();
-        let url = match question.object {
+        let url = match request.object {
             // URL normalization would address a different object, possibly another data subject's.
-            Some(object) if !has_url(object) => {
-                let words = "an object cannot be addressed by URL because its key contains a . or .. path segment; if it belongs to the \
+            Some(object) if !is_url_addressable(object) => {
+                let message = "an object cannot be addressed by URL because its key contains a . or .. path segment; if it belongs to the \
                      data subject, export or delete it manually";
-                return Err(TargetError::new(FailureReason::Refused, words));
+                return Err(TargetError::new(FailureReason::Refused, message));
             }
             Some(object) => self.bucket.object_url(object),
             None => self.bucket.base_url().clone(),
         };
         Ok(signing::sign(
             &now,
-            question.method,
+            request.method,
             url,
-            &self.key,
-            &self.secret,
+            &self.access_key_id,
+            &self.secret_access_key,
             None,
             self.bucket.region(),
-            SIGNED_FOR,
+            SIGNATURE_TTL_SECONDS,
             query.iter().copied(),
             digest.map(|digest| ("content-md5", digest)).into_iter(),
         ))
     }
 
     /// Parses a complete response into its XML document or an error.
-    pub(crate) fn understand(
+    pub(crate) fn parse_response(
         &self,
         status: StatusCode,
         body: &[u8],
-        question: Question<'_>,
-    ) -> Result<Element, Fault> {
-        let answer = Element::parse(body);
-        let who = (self.bucket.name(), question.doing, self.google);
-        let asked = Asked {
+        request: S3Request<'_>,
+    ) -> Result<XmlElement, S3Error> {
+        let document = XmlElement::parse(body);
+        let expected = (self.bucket.name(), request.operation, self.is_gcs);
+        let context = RequestContext {
             bucket: self.bucket.name(),
             region: self.bucket.region(),
-            doing: question.doing,
+            operation: request.operation,
         };
-        match answer {
+        match document {
             // S3 can return an error document with a success status.
-            Some(answer) if status.is_success() && answer.name != "Error" => {
-                accept(answer, question.query, who)
+            Some(document) if status.is_success() && document.name != "Error" => {
+                validate_response(document, request.query, expected)
             }
             None if status.is_success() && body.is_empty() => {
-                accept(Element::default(), question.query, who)
+                validate_response(XmlElement::default(), request.query, expected)
             }
-            None if status.is_success() => Err(protocol(NO_S3).into()),
-            answer => {
-                let mut fault = fault(status, &answer.unwrap_or_default(), asked);
-                if fault.code.is_empty() {
-                    let _ = write!(fault.code, "{}", status.as_u16());
+            None if status.is_success() => Err(protocol_failure(INVALID_RESPONSE_MESSAGE).into()),
+            document => {
+                let mut error = classify_error(status, &document.unwrap_or_default(), context);
+                if error.code.is_empty() {
+                    let _ = write!(error.code, "{}", status.as_u16());
                 }
-                Err(fault)
+                Err(error)
             }
         }
     }
 }
 
-const NO_S3: &str = "the endpoint did not return a valid S3 response; check the endpoint URL";
+const INVALID_RESPONSE_MESSAGE: &str = "the endpoint did not return a valid S3 response; check the endpoint URL";
 
-fn protocol(words: &str) -> TargetError {
-    TargetError::new(FailureReason::Protocol, words).mark_maybe_applied()
+fn protocol_failure(message: &str) -> TargetError {
+    TargetError::new(FailureReason::Protocol, message).mark_maybe_applied()
 }
 
 /// Counts the attempts of one request.
 #[derive(Default)]
-struct Tries(u32);
+struct RetryState(u32);
 
-impl Tries {
+impl RetryState {
     /// Returns whether to retry, and if so, first sleeps for a jittered exponential backoff.
-    async fn again<T>(&mut self, answer: &Result<T, Fault>) -> bool {
+    async fn should_retry<T>(&mut self, result: &Result<T, S3Error>) -> bool {
         self.0 += 1;
         // An empty code means that there was no response, so the attempt has already waited for
         // one.
-        let busy = answer
+        let busy = result
             .as_ref()
             .is_err_and(|f| f.failure.reason == FailureReason::Unreachable && !f.code.is_empty());
-        if !busy || self.0 == TRIES {
+        if !busy || self.0 == MAX_ATTEMPTS {
             return false;
         }
-        let pause = rand::random_range(50..150) << self.0;
-        tokio::time::sleep(Duration::from_millis(pause)).await;
+        let backoff_ms = rand::random_range(50..150) << self.0;
+        tokio::time::sleep(Duration::from_millis(backoff_ms)).await;
         true
     }
 }
@@ -421,42 +421,42 @@ impl Tries {
 /// Virtual-hosted style is used for Amazon S3 and for endpoints whose host starts with the bucket
 /// name, and path style otherwise. A Kubernetes Service that has the same name as its bucket also
 /// uses path style.
-fn bucket(place: &ObjectStore) -> Option<(Bucket, bool)> {
-    let region = &place.signing_region;
+fn resolve_bucket(config: &ObjectStore) -> Option<(Bucket, bool)> {
+    let region = &config.signing_region;
     let domain = match region.split('-').next() {
         Some("cn") => "com.cn",
         // The European Sovereign Cloud.
         Some("eusc") => "eu",
         _ => "com",
     };
-    let of_region = || format!("https://s3.{region}.amazonaws.{domain}");
-    let endpoint = place.endpoint.clone().unwrap_or_else(of_region);
+    let default_endpoint = || format!("https://s3.{region}.amazonaws.{domain}");
+    let endpoint = config.endpoint.clone().unwrap_or_else(default_endpoint);
     let mut endpoint = endpoint.parse::<reqwest::Url>().ok()?;
     let host = endpoint.host_str()?.to_owned();
-    let own = format!("{}.", place.bucket);
-    let domain = host.strip_prefix(&own).filter(|rest| !is_service(rest));
-    let named = domain.is_some();
+    let bucket_label = format!("{}.", config.bucket);
+    let domain = host.strip_prefix(&bucket_label).filter(|rest| !is_service_domain(rest));
+    let host_has_bucket = domain.is_some();
     endpoint.set_host(domain.or(Some(&host))).ok()?;
-    let amazon = AMAZON.iter().any(|of| host.ends_with(of));
+    let is_aws = AWS_HOST_SUFFIXES.iter().any(|suffix| host.ends_with(suffix));
     // Amazon's wildcard certificate does not cover bucket names that contain a dot.
-    let style = if named || amazon && !place.bucket.contains('.') {
+    let style = if host_has_bucket || is_aws && !config.bucket.contains('.') {
         UrlStyle::VirtualHost
     } else {
         UrlStyle::Path
     };
-    let bucket = Bucket::new(endpoint, style, place.bucket.clone(), region.clone());
-    Some((bucket.ok()?, amazon))
+    let bucket = Bucket::new(endpoint, style, config.bucket.clone(), region.clone());
+    Some((bucket.ok()?, is_aws))
 }
 
 /// Returns whether the host after its first label has the form of a Service's domain: `NAMESPACE`,
 /// `NAMESPACE.svc` or `NAMESPACE.svc.cluster.local`.
-fn is_service(rest: &str) -> bool {
+fn is_service_domain(rest: &str) -> bool {
     rest.split('.').nth(1).is_none_or(|part| part == "svc")
 }
 
 /// Returns whether a URL can address this key. URL normalization would resolve `.` and `..`
 /// segments to a different key.
-fn has_url(object: &str) -> bool {
+fn is_url_addressable(object: &str) -> bool {
     !object.split('/').any(|part| matches!(part, "." | ".."))
 }
 
@@ -465,19 +465,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_url_leads_to_somebody_elses_object() {
+    fn keys_with_dot_segments_are_not_addressable() {
         for object in ["uploads/12/../13/photo.png", "..", "uploads/12/./a"] {
-            assert!(!has_url(object), "{object}");
+            assert!(!is_url_addressable(object), "{object}");
         }
         for object in ["uploads/12/a..b", "uploads/12/.hidden", "a//b", "%2e%2e/a"] {
-            assert!(has_url(object), "{object}");
+            assert!(is_url_addressable(object), "{object}");
         }
     }
 
     #[test]
-    fn a_bucket_has_the_url_that_its_store_expects() {
+    fn selects_url_style_by_endpoint() {
         let url = |bucket: &str, endpoint: Option<&str>, region: &str| {
-            let place = ObjectStore {
+            let config = ObjectStore {
                 bucket: bucket.into(),
                 endpoint: endpoint.map(str::to_owned),
                 signing_region: region.into(),
@@ -485,10 +485,10 @@ mod tests {
                 objects: Vec::new(),
                 listed: Vec::new(),
             };
-            let (bucket, amazon) = super::bucket(&place).unwrap();
-            (bucket.base_url().to_string(), amazon)
+            let (bucket, is_aws) = super::resolve_bucket(&config).unwrap();
+            (bucket.base_url().to_string(), is_aws)
         };
-        for (bucket, endpoint, region, expected, amazon) in [
+        for (bucket, endpoint, region, expected, is_aws) in [
             (
                 "photos",
                 None,
@@ -560,7 +560,7 @@ mod tests {
                 false,
             ),
         ] {
-            assert_eq!(url(bucket, endpoint, region), (expected.into(), amazon));
+            assert_eq!(url(bucket, endpoint, region), (expected.into(), is_aws));
         }
     }
 }

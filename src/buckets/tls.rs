@@ -8,27 +8,27 @@ use domicile_shared::tls_trouble::TlsHandshakeError;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Remedy for an unknown CA, for targets that have a `caFrom` field.
-pub const CA_FROM: &str =
+pub const CA_FROM_REMEDY: &str =
     "put the CA certificate (PEM) in a Secret and reference its key in caFrom";
 /// Remedy for an unknown CA, for targets that are configured by a URL alone.
-pub const BESIDE_URL: &str =
+pub const URL_SECRET_REMEDY: &str =
     "add the CA certificate (PEM) as ca.crt to the Secret that holds the URL";
 
 /// Returns the failure for `error` if it was caused by TLS.
 pub fn tls_failure(error: &(dyn std::error::Error + 'static), remedy: &str) -> Option<TargetError> {
-    TlsHandshakeError::from_error(error, remedy).map(of_trouble)
+    TlsHandshakeError::from_error(error, remedy).map(to_failure)
 }
 
 /// Like [`tls_failure`], for clients that expose only an error message.
-pub fn tls_failure_in(text: &str, remedy: &str) -> Option<TargetError> {
-    TlsHandshakeError::from_message(text, remedy).map(of_trouble)
+pub fn tls_failure_from_message(text: &str, remedy: &str) -> Option<TargetError> {
+    TlsHandshakeError::from_message(text, remedy).map(to_failure)
 }
 
-fn of_trouble(TlsHandshakeError { message: words, permanent: lasts }: TlsHandshakeError) -> TargetError {
-    let reason = if lasts {
+fn to_failure(TlsHandshakeError { message, permanent }: TlsHandshakeError) -> TargetError {
+    let reason = if permanent {
         FailureReason::Credentials
     } else {
         FailureReason::Unreachable
     };
-    TargetError::new(reason, format!("the server {words}"))
+    TargetError::new(reason, format!("the server {message}"))
 }

@@ -8,39 +8,39 @@ use quick_xml::Reader;
 use quick_xml::events::Event;
 
 /// Documents that are nested deeper than this are rejected.
-const DEEPEST: usize = 16;
+const MAX_DEPTH: usize = 16;
 
 /// An XML element, without its attributes.
 #[derive(Default)]
-pub struct Element {
+pub struct XmlElement {
     /// The name without its namespace prefix.
     pub name: String,
     /// The text content, excluding child elements.
     pub text: String,
     /// Child elements in document order.
-    pub children: Vec<Element>,
+    pub children: Vec<XmlElement>,
 }
 
-impl Element {
+impl XmlElement {
     /// Parses a document and returns its root element, or `None` if it is not valid XML.
     pub fn parse(document: &[u8]) -> Option<Self> {
         let mut reader = Reader::from_str(std::str::from_utf8(document).ok()?);
         // The bottom of the stack represents the document itself.
-        let mut open = vec![Self::default()];
+        let mut stack = vec![Self::default()];
         loop {
             let event = reader.read_event().ok()?;
-            let parent = open.last_mut()?;
+            let parent = stack.last_mut()?;
             match event {
                 Event::Start(tag) => {
-                    if open.len() > DEEPEST {
+                    if stack.len() > MAX_DEPTH {
                         return None;
                     }
-                    open.push(Self::named(tag.local_name().as_ref()));
+                    stack.push(Self::with_name(tag.local_name().as_ref()));
                 }
-                Event::Empty(tag) => parent.children.push(Self::named(tag.local_name().as_ref())),
+                Event::Empty(tag) => parent.children.push(Self::with_name(tag.local_name().as_ref())),
                 Event::End(_) => {
-                    let closed = open.pop()?;
-                    open.last_mut()?.children.push(closed);
+                    let closed = stack.pop()?;
+                    stack.last_mut()?.children.push(closed);
                 }
                 Event::Text(text) => parent.text.push_str(&text),
                 Event::CData(text) => parent.text.push_str(&text),
@@ -56,18 +56,18 @@ impl Element {
                 _ => {}
             }
         }
-        let document = open.pop().filter(|_| open.is_empty())?;
+        let document = stack.pop().filter(|_| stack.is_empty())?;
         document.children.into_iter().next()
     }
 
-    fn named(name: &str) -> Self {
+    fn with_name(name: &str) -> Self {
         Self {
             name: name.to_owned(),
             ..Self::default()
         }
     }
 
-    pub fn all<'e>(&'e self, name: &'e str) -> impl Iterator<Item = &'e Self> {
+    pub fn children_named<'e>(&'e self, name: &'e str) -> impl Iterator<Item = &'e Self> {
         self.children.iter().filter(move |child| child.name == name)
     }
 
@@ -77,16 +77,16 @@ impl Element {
     }
 
     /// Returns the text of the first child with this name, or an empty string if there is none.
-    pub fn text_of(&self, name: &str) -> &str {
+    pub fn child_text(&self, name: &str) -> &str {
         self.child(name).map_or("", |child| &child.text)
     }
 
     /// Like [`Self::child_text`], but URL-decodes the text if `encoded` is set. Returns `None` if
     /// the encoding is invalid.
-    pub fn name_of(&self, name: &str, encoded: bool) -> Option<String> {
-        let text = self.text_of(name);
+    pub fn decoded_child_text(&self, name: &str, encoded: bool) -> Option<String> {
+        let text = self.child_text(name);
         if encoded {
-            decode(text)
+            url_decode(text)
         } else {
             Some(text.to_owned())
         }
@@ -94,7 +94,7 @@ impl Element {
 }
 
 /// Decodes URL query encoding (`%XX` and `+`).
-fn decode(text: &str) -> Option<String> {
+fn url_decode(text: &str) -> Option<String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.bytes();
     while let Some(byte) = rest.next() {
@@ -114,8 +114,8 @@ fn decode(text: &str) -> Option<String> {
 /// Escapes text for use in an element. Returns `None` if it contains a character that XML cannot
 /// represent.
 pub fn escape(text: &str) -> Option<Cow<'_, str>> {
-    let special = |c: char| c < ' ' || "<>&\u{fffe}\u{ffff}".contains(c);
-    if !text.contains(special) {
+    let needs_escape = |c: char| c < ' ' || "<>&\u{fffe}\u{ffff}".contains(c);
+    if !text.contains(needs_escape) {
         return Some(text.into());
     }
     let mut escaped = String::with_capacity(text.len() + 16);
@@ -128,7 +128,7 @@ pub fn escape(text: &str) -> Option<Cow<'_, str>> {
             '\t' => escaped.push_str("&#9;"),
             '\n' => escaped.push_str("&#10;"),
             '\r' => escaped.push_str("&#13;"),
-            c if special(c) => return None,
+            c if needs_escape(c) => return None,
             c => escaped.push(c),
         }
     }
@@ -140,34 +140,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read() {
+    fn escaped_text_round_trips() {
         for text in ["", " a ", "a<b>&amp;'\"", "\r\n\t", "é😀", "]]>", "%2F+"] {
             let document = format!(
                 "<?xml version=\"1.0\"?>\n<s:a xmlns:s='x'><b>{}</b></s:a>",
                 escape(text).unwrap()
             );
-            let read = Element::parse(document.as_bytes()).unwrap();
-            assert_eq!((read.name.as_str(), read.text_of("b")), ("a", text));
+            let root = XmlElement::parse(document.as_bytes()).unwrap();
+            assert_eq!((root.name.as_str(), root.child_text("b")), ("a", text));
         }
-        for none in ["\0", "a\u{1}", "\u{ffff}"] {
-            assert!(escape(none).is_none());
+        for unrepresentable in ["\0", "a\u{1}", "\u{ffff}"] {
+            assert!(escape(unrepresentable).is_none());
         }
     }
 
     #[test]
-    fn what_is_no_document_isnt_read() {
+    fn rejects_malformed_documents() {
         let deep = "<a>".repeat(100_000);
         for bad in ["", "x", "<a>", "<a></b>", "</a>", "<a>&nobody;</a>", &deep] {
-            assert!(Element::parse(bad.as_bytes()).is_none());
+            assert!(XmlElement::parse(bad.as_bytes()).is_none());
         }
-        assert!(Element::parse(b"<a>\xff</a>").is_none());
+        assert!(XmlElement::parse(b"<a>\xff</a>").is_none());
     }
 
     #[test]
-    fn names_are_read_as_urls_write_them() {
-        let read = Element::parse(b"<a><k>u/a+b%2B%25%C3%A9</k><x>%zz</x></a>").unwrap();
-        assert_eq!(read.name_of("k", true).unwrap(), "u/a b+%é");
-        assert_eq!(read.name_of("k", false).unwrap(), "u/a+b%2B%25%C3%A9");
-        assert_eq!(read.name_of("x", true), None);
+    fn decodes_url_encoded_keys() {
+        let root = XmlElement::parse(b"<a><k>u/a+b%2B%25%C3%A9</k><x>%zz</x></a>").unwrap();
+        assert_eq!(root.decoded_child_text("k", true).unwrap(), "u/a b+%é");
+        assert_eq!(root.decoded_child_text("k", false).unwrap(), "u/a+b%2B%25%C3%A9");
+        assert_eq!(root.decoded_child_text("x", true), None);
     }
 }

@@ -11,7 +11,7 @@ use domicile::backup::backups::BaseBackup;
 use domicile::backup::layout::{
     BACKUP_METADATA_FILE, LINEAGE_FILE, LineageMetadata, WalObject, base_backup_dir, base_backup_chunk_path, key_suffix, segment_name,
 };
-use domicile::buckets::Question;
+use domicile::buckets::S3Request;
 use domicile::operator::backup::location::{self, LocationController};
 use domicile::operator::backup::store::{self, BackupController};
 use domicile::operator::common::context::{Context, Metrics};
@@ -601,13 +601,13 @@ async fn rules_of_the_bucket_that_delete_backups_too_early_are_told() {
                      <Expiration><Days>7</Days></Expiration></Rule></LifecycleConfiguration>";
         let bucket = world.minio.bucket("");
         let query = [("lifecycle", "")];
-        let set = Question {
+        let set = S3Request {
             method: rusty_s3::Method::Put,
             body: Some(rules),
-            ..Question::get(&query, "set rules")
+            ..S3Request::get(&query, "set rules")
         };
         // Ignore the result: the response body is empty, which the client does not expect.
-        drop(bucket.client().ask(set).await);
+        drop(bucket.client().send(set).await);
         world.look(&LocationController::new(world.ctx.clone())).await;
         assert_eq!(world.server.get(LOCATION)["status"]["seen"]["expiresAfterDays"], 7);
         let told = world.pass(&world.backups()).await;

@@ -5,7 +5,7 @@ use std::process::{Child, Command, Stdio};
 
 use domicile::backup::bucket::BackupBucket;
 use domicile::backup::place::{BackupDestination, BucketCredentials};
-use domicile::buckets::Question;
+use domicile::buckets::S3Request;
 use domicile::ledger::workflow_file::ObjectStore;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -67,14 +67,14 @@ impl Minio {
             process: None,
         };
         server.run().await;
-        let make = Question {
+        let make = S3Request {
             method: Method::Put,
-            ..Question::get(&[], "create the bucket")
+            ..S3Request::get(&[], "create the bucket")
         };
         let bucket = server.bucket("");
         // MinIO responds to requests before it accepts writes.
         until("MinIO has created the bucket", async || {
-            let made = bucket.client().ask(make).await;
+            let made = bucket.client().send(make).await;
             made.map_or_else(|fault| fault.code == "BucketAlreadyOwnedByYou", |_| true)
         })
         .await;
@@ -100,9 +100,9 @@ impl Minio {
         self.process = Some(process);
         let bucket = self.bucket("");
         let location = [("location", "")];
-        let question = Question::get(&location, "get the bucket location");
+        let question = S3Request::get(&location, "get the bucket location");
         until("MinIO responds", async || {
-            let answer = bucket.client().ask(question).await;
+            let answer = bucket.client().send(question).await;
             // A missing bucket also shows that the server is up.
             answer.map_or_else(|fault| fault.code == "NoSuchBucket", |_| true)
         })

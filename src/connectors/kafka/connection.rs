@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use super::login::{Login, log_in};
-use domicile_buckets::tls::{CA_FROM, tls_failure};
+use domicile_buckets::tls::{CA_FROM_REMEDY, tls_failure};
 use domicile_erasure::connector::Limits;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
@@ -89,7 +89,7 @@ impl Connection {
                 let connected = connecting.await;
                 Box::new(
                     connected
-                        .map_err(|e| tls_failure(&e, CA_FROM).unwrap_or_else(|| unreachable(e)))?,
+                        .map_err(|e| tls_failure(&e, CA_FROM_REMEDY).unwrap_or_else(|| unreachable(e)))?,
                 )
             }
         };

@@ -5,7 +5,7 @@
 use mongodb::bson::Document;
 use mongodb::error::{Error, ErrorKind};
 
-use domicile_buckets::tls::{CA_FROM, tls_failure_in};
+use domicile_buckets::tls::{CA_FROM_REMEDY, tls_failure_from_message};
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Converts a driver error. `action` completes the phrase "failed to ...".
@@ -14,7 +14,7 @@ pub fn failure(error: &Error, doing: &str) -> TargetError {
     match &*error.kind {
         ErrorKind::Command(command) => of_code(command.code, doing),
         ErrorKind::Authentication { .. } => refused_login(),
-        ErrorKind::ServerSelection { message, .. } => tls_failure_in(message, CA_FROM)
+        ErrorKind::ServerSelection { message, .. } => tls_failure_from_message(message, CA_FROM_REMEDY)
             .unwrap_or_else(|| {
                 new(
                     FailureReason::Unreachable,

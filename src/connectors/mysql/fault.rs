@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use mysql_async::{DriverError, Error, ServerError};
 
-use domicile_buckets::tls::{CA_FROM, tls_failure};
+use domicile_buckets::tls::{CA_FROM_REMEDY, tls_failure};
 use domicile_erasure::halving::Fault;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
@@ -47,7 +47,7 @@ pub fn late(doing: &str, timeout: Duration) -> Fault {
 }
 
 fn of_connection(error: &Error, doing: &str) -> TargetError {
-    if let Some(failure) = tls_failure(error, CA_FROM) {
+    if let Some(failure) = tls_failure(error, CA_FROM_REMEDY) {
         return failure;
     }
     match error {

@@ -22,7 +22,7 @@ use tokio::sync::watch;
 
 use super::Nats;
 use super::address::{Address, Login};
-use domicile_buckets::tls::{BESIDE_URL, tls_failure};
+use domicile_buckets::tls::{URL_SECRET_REMEDY, tls_failure};
 use domicile_erasure::credentials::url_and_authority;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
@@ -139,7 +139,7 @@ impl Nats {
         let client = match tokio::time::timeout(self.limits.connect, connecting).await {
             Ok(Ok(client)) => client,
             Ok(Err(e)) => {
-                let failure = tls_failure(&e, BESIDE_URL);
+                let failure = tls_failure(&e, URL_SECRET_REMEDY);
                 return Err(failure.unwrap_or_else(|| unconnected(e.kind(), each)));
             }
             Err(_) => return Err(silence(self.limits.connect)),

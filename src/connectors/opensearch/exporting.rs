@@ -16,7 +16,7 @@ use super::fault::odd;
 use super::queries::Query;
 use super::server::Server;
 use domicile_api::rights_targets::IndexErasure;
-use domicile_buckets::http::MOST_BYTES;
+use domicile_buckets::http::MAX_RESPONSE_BYTES;
 use domicile_erasure::connector::Subject;
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::plain::of_json;
@@ -25,7 +25,7 @@ use domicile_ledger::model::Evidence;
 
 /// Page sizes to try in order, as (documents, maximum bytes). If a page is too large, documents are
 /// read one at a time.
-const PORTIONS: [(usize, usize); 2] = [(100, 2 << 20), (1, MOST_BYTES)];
+const PORTIONS: [(usize, usize); 2] = [(100, 2 << 20), (1, MAX_RESPONSE_BYTES)];
 
 struct Handing<'a> {
     server: &'a Server,
@@ -89,7 +89,7 @@ impl Handing<'_> {
         }
         let words = format!(
             "failed to export from index {index}: a document exceeds {} MiB; export it manually",
-            MOST_BYTES >> 20
+            MAX_RESPONSE_BYTES >> 20
         );
         Err(TargetError::new(FailureReason::Refused, words))
     }

@@ -11,7 +11,7 @@ use tracing::debug;
 
 use super::answers::{Deleted, Portion, counts, deleted, portion, task_of};
 use super::fault::{answered, odd};
-use domicile_buckets::http::{Http, Reply};
+use domicile_buckets::http::{HttpClient, BufferedResponse};
 use domicile_erasure::connector::Limits;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
@@ -35,7 +35,7 @@ pub struct Server {
     /// The URL and CA bundle from which the client was created.
     secret: (String, Option<Vec<u8>>),
     base: Url,
-    http: Http,
+    http: HttpClient,
     /// Timeout for best-effort cleanup requests.
     short: Duration,
 }
@@ -53,7 +53,7 @@ impl Server {
                  percent-encoded",
             )
         })?;
-        let http = Http::new(authority.as_deref(), limits.connect, limits.answer)?;
+        let http = HttpClient::new(authority.as_deref(), limits.connect, limits.answer)?;
         Ok(Self {
             secret: (url, authority),
             base,
@@ -98,7 +98,7 @@ impl Server {
         path: &[&str],
         query: &str,
         body: Option<&Value>,
-    ) -> Result<Reply, TargetError> {
+    ) -> Result<BufferedResponse, TargetError> {
         self.ask_as(&new_name(), method, path, query, body).await
     }
 
@@ -109,9 +109,9 @@ impl Server {
         path: &[&str],
         query: &str,
         body: Option<&Value>,
-    ) -> Result<Reply, TargetError> {
+    ) -> Result<BufferedResponse, TargetError> {
         let request = self.request(method, path, query, body, name);
-        let reply = self.http.ask(request).await?;
+        let reply = self.http.send(request).await?;
         belongs(&reply, name)?;
         Ok(reply)
     }
@@ -336,7 +336,7 @@ impl Server {
     ) -> Result<Option<Portion>, TargetError> {
         let name = new_name();
         let request = self.request(Method::POST, path, options, Some(body), &name);
-        let Some(reply) = self.http.ask_at_most(request, bytes).await? else {
+        let Some(reply) = self.http.send_with_size_limit(request, bytes).await? else {
             return Ok(None);
         };
         belongs(&reply, &name)?;
@@ -362,7 +362,7 @@ fn new_name() -> String {
 
 /// Fails if the response has the ID of another request, as a proxy may replay an earlier response.
 /// A missing header is accepted, because a proxy may strip it.
-fn belongs(reply: &Reply, name: &str) -> Result<(), TargetError> {
+fn belongs(reply: &BufferedResponse, name: &str) -> Result<(), TargetError> {
     match reply.headers.get(NAME_HEADER) {
         Some(other) if other.as_bytes() != name.as_bytes() => {
             let words = "the OpenSearch response belongs to a different request (X-Opaque-Id mismatch); check any proxy in front of the \

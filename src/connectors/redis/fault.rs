@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use redis::{ErrorKind, RedisError, ServerErrorKind};
 
-use domicile_buckets::tls::{BESIDE_URL, tls_failure};
+use domicile_buckets::tls::{URL_SECRET_REMEDY, tls_failure};
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Converts a Redis error to a failure with the message "failed to `operation`: ...".
 pub fn failure(error: &RedisError, doing: &str) -> TargetError {
     use ServerErrorKind as Kind;
-    if let Some(failure) = tls_failure(error, BESIDE_URL) {
+    if let Some(failure) = tls_failure(error, URL_SECRET_REMEDY) {
         return failure;
     }
     let (reason, words) = match error.kind() {

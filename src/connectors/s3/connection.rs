@@ -5,8 +5,8 @@
 use std::path::Path;
 
 use domicile_api::rights_targets::files;
-use domicile_buckets::Store;
-use domicile_buckets::http::Http;
+use domicile_buckets::ObjectStoreClient;
+use domicile_buckets::http::HttpClient;
 use domicile_erasure::connector::Limits;
 use domicile_erasure::credentials::{authority, secret};
 use domicile_ledger::failure::TargetError;
@@ -14,7 +14,7 @@ use domicile_ledger::workflow_file::ObjectStore;
 use tokio::sync::Mutex;
 
 /// An HTTP client and the CA bundle with which it was built.
-pub type Kept = Mutex<Option<(Option<Vec<u8>>, Http)>>;
+pub type Kept = Mutex<Option<(Option<Vec<u8>>, HttpClient)>>;
 
 /// Reads the credentials and returns a bucket client for one batch.
 pub async fn open(
@@ -22,7 +22,7 @@ pub async fn open(
     credentials: &Path,
     kept: &Kept,
     limits: &Limits,
-) -> Result<Store, TargetError> {
+) -> Result<ObjectStoreClient, TargetError> {
     let key = secret(credentials, files::ACCESS_KEY_ID)?;
     let secret = secret(credentials, files::SECRET_ACCESS_KEY)?;
     let ca = authority(credentials)?;
@@ -30,10 +30,10 @@ pub async fn open(
     let http = match &*kept {
         Some((of, http)) if *of == ca => http.clone(),
         _ => {
-            let http = Http::new(ca.as_deref(), limits.connect, limits.answer)?;
+            let http = HttpClient::new(ca.as_deref(), limits.connect, limits.answer)?;
             *kept = Some((ca, http.clone()));
             http
         }
     };
-    Ok(Store::new(place, (&key, &secret), http)?.for_one_batch())
+    Ok(ObjectStoreClient::new(place, (&key, &secret), http)?.for_one_batch())
 }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::erasing::Answers;
 use super::walking::{AT_ONCE, Found};
-use domicile_buckets::Store;
+use domicile_buckets::ObjectStoreClient;
 use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::Evidence;
 
@@ -61,7 +61,7 @@ impl Copied {
 }
 
 /// Reads the replication status of these versions and records the worst one for each data subject.
-pub async fn note(store: &Store, found: &[Found], answers: &mut Answers) -> Result<(), TargetError> {
+pub async fn note(store: &ObjectStoreClient, found: &[Found], answers: &mut Answers) -> Result<(), TargetError> {
     let mut asked: BTreeMap<usize, usize> = BTreeMap::new();
     let mut worse = |who: usize, copied: Copied| {
         if let Some(Ok(erased)) = answers.get_mut(who) {
@@ -76,7 +76,7 @@ pub async fn note(store: &Store, found: &[Found], answers: &mut Answers) -> Resu
             worse(found.who, Copied::Untold);
         } else {
             questions.push(async move {
-                let copied = store.was_copied(&found.entry.version).await;
+                let copied = store.was_replicated(&found.entry.version).await;
                 (found.who, copied.map(Copied::from))
             });
         }
@@ -97,12 +97,12 @@ mod tests {
 
     use super::super::erasing::Erased;
     use super::*;
-    use domicile_buckets::http::Http;
-    use domicile_buckets::{Entry, Version};
+    use domicile_buckets::http::HttpClient;
+    use domicile_buckets::{VersionEntry, ObjectVersion};
     use domicile_ledger::workflow_file::ObjectStore;
 
     /// Starts a mock versioned bucket in which an object's name determines its replication status.
-    async fn bucket() -> Store {
+    async fn bucket() -> ObjectStoreClient {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
         tokio::spawn(async move {
@@ -132,8 +132,8 @@ mod tests {
             listed: Vec::new(),
         };
         let patience = Duration::from_mins(1);
-        let http = Http::new(None, patience, patience).unwrap();
-        Store::new(&place, ("key", "secret"), http).unwrap()
+        let http = HttpClient::new(None, patience, patience).unwrap();
+        ObjectStoreClient::new(&place, ("key", "secret"), http).unwrap()
     }
 
     #[tokio::test]
@@ -142,13 +142,13 @@ mod tests {
             let found = objects.iter().map(|object| Found {
                 who: 0,
                 name: 0,
-                entry: Entry {
-                    version: Version {
+                entry: VersionEntry {
+                    version: ObjectVersion {
                         object: (*object).to_owned(),
                         id: Some("1".into()),
                     },
-                    latest: true,
-                    marker: false,
+                    is_latest: true,
+                    is_delete_marker: false,
                 },
             });
             let found: Vec<Found> = found.collect();

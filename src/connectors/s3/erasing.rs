@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::copies::{Copied, note};
 use super::locks::{Lock, held, locks};
 use super::walking::{Found, Person, Walk, fail};
-use domicile_buckets::{Store, Version, is_busy, is_gone};
+use domicile_buckets::{ObjectStoreClient, ObjectVersion, is_retryable_code, is_not_found_code};
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// The result of erasing one data subject.
@@ -29,7 +29,7 @@ pub type Answers = Vec<Result<Erased, TargetError>>;
 
 /// Deletes everything at the locations of these data subjects.
 pub async fn erase(
-    store: &Store,
+    store: &ObjectStoreClient,
     people: &[Person],
     names: usize,
     whole: Duration,
@@ -48,20 +48,20 @@ pub async fn erase(
     while let Some(found) = walk.step(store, &mut answers).await? {
         let (latest, versions): (Vec<_>, Vec<_>) = found
             .into_iter()
-            .partition(|f| f.entry.marker && f.entry.latest);
+            .partition(|f| f.entry.is_delete_marker && f.entry.is_latest);
         markers.extend(latest);
-        if store.amazon {
+        if store.is_aws {
             note(store, &versions, &mut answers).await?;
         }
         let locked = remove(store, &versions, &mut answers, &mut kept).await?;
         let marked: HashSet<&str> = markers.iter().map(object).collect();
-        let open: BTreeSet<Version> = locked
+        let open: BTreeSet<ObjectVersion> = locked
             .into_iter()
             .filter(|object| !marked.contains(object.as_str()))
-            .map(|object| Version { object, id: None })
+            .map(|object| ObjectVersion { object, id: None })
             .collect();
-        let open: Vec<&Version> = open.iter().collect();
-        if !store.delete(&open).await?.is_empty() {
+        let open: Vec<&ObjectVersion> = open.iter().collect();
+        if !store.delete_versions(&open).await?.is_empty() {
             let words = "failed to add delete markers to objects retained by Object Lock; grant the access key s3:DeleteObject";
             return Err(TargetError::new(FailureReason::Refused, words).mark_maybe_applied());
         }
@@ -74,16 +74,16 @@ pub async fn erase(
         kept.retain(|object| walk.unfinished.contains(object));
     }
     for (who, upload) in walk.uploads(store).await? {
-        if !store.has_upload(&upload).await? {
+        if !store.upload_exists(&upload).await? {
             continue;
         }
-        match store.abort(&upload).await {
+        match store.abort_upload(&upload).await {
             Ok(()) => {
                 if let Some(Ok(erased)) = answers.get_mut(who) {
                     erased.uploads += 1;
                 }
             }
-            Err(fault) if fault.is_gone() => {}
+            Err(fault) if fault.is_not_found() => {}
             Err(fault) if fault.failure.reason == FailureReason::Refused => {
                 fail(&mut answers, who, fault.failure);
             }
@@ -100,13 +100,13 @@ fn object(found: &Found) -> &str {
 /// Deletes these versions. Adds objects that retain a version to `retained`, and returns the locked
 /// ones that were not in it yet.
 async fn remove(
-    store: &Store,
+    store: &ObjectStoreClient,
     found: &[Found],
     answers: &mut Answers,
     kept: &mut HashSet<String>,
 ) -> Result<Vec<String>, TargetError> {
-    let versions: Vec<&Version> = found.iter().map(|f| &f.entry.version).collect();
-    let left = store.delete(&versions).await?;
+    let versions: Vec<&ObjectVersion> = found.iter().map(|f| &f.entry.version).collect();
+    let left = store.delete_versions(&versions).await?;
     let mut stuck = Vec::new();
     for found in found {
         match left.get(&found.entry.version) {
@@ -117,8 +117,8 @@ async fn remove(
                     *count += 1;
                 }
             }
-            Some(code) if is_gone(code) => {}
-            Some(code) if is_busy(code) => {
+            Some(code) if is_not_found_code(code) => {}
+            Some(code) if is_retryable_code(code) => {
                 let words = "failed to delete some of the data subject's objects: the object store is overloaded or throttling \
                     requests";
                 fail(
@@ -131,7 +131,7 @@ async fn remove(
             Some(_) => stuck.push(found),
         }
     }
-    let versions: Vec<&Version> = stuck.iter().map(|f| &f.entry.version).collect();
+    let versions: Vec<&ObjectVersion> = stuck.iter().map(|f| &f.entry.version).collect();
     let locks = locks(store, &versions)
         .await
         .map_err(TargetError::mark_maybe_applied)?;

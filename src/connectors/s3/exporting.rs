@@ -5,8 +5,8 @@
 //! cannot be read. Contents are streamed one chunk at a time.
 
 use super::names::OwnObjects;
-use domicile_buckets::http::Stream;
-use domicile_buckets::{Entry, Method, Question, Store, Version};
+use domicile_buckets::http::StreamingResponse;
+use domicile_buckets::{VersionEntry, Method, S3Request, ObjectStoreClient, ObjectVersion};
 use domicile_erasure::export::ExportWriter;
 use domicile_ledger::failure::TargetError;
 
@@ -19,7 +19,7 @@ pub struct Exported {
 
 /// Exports every object version at the data subject's locations.
 pub async fn export(
-    store: &Store,
+    store: &ObjectStoreClient,
     places: &[OwnObjects],
     names: usize,
     to: &mut dyn ExportWriter,
@@ -33,10 +33,10 @@ pub async fn export(
         let before = places.get(..number).unwrap_or_default();
         let mut next = None;
         loop {
-            let page = store.versions(&place.at, next.as_ref()).await?;
+            let page = store.list_versions(&place.at, next.as_ref()).await?;
             for entry in &page.entries {
-                let known = before.iter().any(|p| p.at.has(&entry.version.object));
-                if entry.marker || known {
+                let known = before.iter().any(|p| p.at.matches(&entry.version.object));
+                if entry.is_delete_marker || known {
                     continue;
                 }
                 let name = names.of(entry);
@@ -45,7 +45,7 @@ pub async fn export(
                     continue;
                 };
                 to.file(&name).await?;
-                while let Some(bytes) = content.next().await? {
+                while let Some(bytes) = content.next_chunk().await? {
                     exported.bytes += u64::try_from(bytes.len()).unwrap_or(0);
                     to.bytes(&bytes).await?;
                 }
@@ -63,18 +63,18 @@ pub async fn export(
 }
 
 /// Opens the content of a version. Returns `None` if the version no longer exists.
-async fn content(store: &Store, version: &Version) -> Result<Option<Stream>, TargetError> {
+async fn content(store: &ObjectStoreClient, version: &ObjectVersion) -> Result<Option<StreamingResponse>, TargetError> {
     let id = version.id.as_deref();
     let query: Vec<(&str, &str)> = id.map(|id| ("versionId", id)).into_iter().collect();
-    let question = Question {
+    let question = S3Request {
         method: Method::Get,
         object: Some(&version.object),
         query: &query,
         body: None,
-        doing: "read objects and their versions (s3:GetObject, s3:GetObjectVersion)",
+        operation: "read objects and their versions (s3:GetObject, s3:GetObjectVersion)",
     };
-    match store.read(question).await {
-        Err(fault) if fault.is_gone() => Ok(None),
+    match store.send_streaming(question).await {
+        Err(fault) if fault.is_not_found() => Ok(None),
         content => Ok(Some(content?)),
     }
 }
@@ -88,7 +88,7 @@ struct Names {
 }
 
 impl Names {
-    fn of(&mut self, entry: &Entry) -> String {
+    fn of(&mut self, entry: &VersionEntry) -> String {
         let object = &entry.version.object;
         if self.object != *object {
             *self = Self {
@@ -96,7 +96,7 @@ impl Names {
                 older: 0,
             };
         }
-        if entry.latest {
+        if entry.is_latest {
             return object.clone();
         }
         self.older += 1;
@@ -116,14 +116,14 @@ mod tests {
     fn older_versions_are_seen_by_their_names() {
         let mut names = Names::default();
         let mut name = |object: &str, latest| {
-            let version = Version {
+            let version = ObjectVersion {
                 object: object.into(),
                 id: None,
             };
-            names.of(&Entry {
+            names.of(&VersionEntry {
                 version,
-                latest,
-                marker: false,
+                is_latest: latest,
+                is_delete_marker: false,
             })
         };
         assert_eq!(name("a/b.c/photo.png", true), "a/b.c/photo.png");

@@ -4,7 +4,7 @@ use futures::future::join_all;
 use jiff::Timestamp;
 
 use super::walking::AT_ONCE;
-use domicile_buckets::{Element, Fault, Method, Question, Store, Version};
+use domicile_buckets::{XmlElement, S3Error, Method, S3Request, ObjectStoreClient, ObjectVersion};
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// The Object Lock status of a version.
@@ -24,7 +24,7 @@ pub fn held() -> TargetError {
 }
 
 /// Returns the lock status of each version, in order.
-pub async fn locks(store: &Store, versions: &[&Version]) -> Result<Vec<Lock>, TargetError> {
+pub async fn locks(store: &ObjectStoreClient, versions: &[&ObjectVersion]) -> Result<Vec<Lock>, TargetError> {
     let mut locks = Vec::with_capacity(versions.len());
     for some in versions.chunks(AT_ONCE) {
         for found in join_all(some.iter().map(|version| lock(store, version))).await {
@@ -34,37 +34,37 @@ pub async fn locks(store: &Store, versions: &[&Version]) -> Result<Vec<Lock>, Ta
     Ok(locks)
 }
 
-async fn lock(store: &Store, version: &Version) -> Result<Lock, Fault> {
+async fn lock(store: &ObjectStoreClient, version: &ObjectVersion) -> Result<Lock, S3Error> {
     let doing = "read the legal hold status of objects (s3:GetObjectLegalHold)";
     let hold = setting(store, version, "legal-hold", doing);
-    if hold.await?.text_of("Status") == "ON" {
+    if hold.await?.child_text("Status") == "ON" {
         return Ok(Lock::Held);
     }
     let doing = "read the retention settings of objects (s3:GetObjectRetention)";
     let retention = setting(store, version, "retention", doing).await?;
-    let until = retention.text_of("RetainUntilDate").parse::<Timestamp>();
+    let until = retention.child_text("RetainUntilDate").parse::<Timestamp>();
     let until = until.ok().filter(|until| *until > Timestamp::now());
     Ok(until.map_or(Lock::Free, Lock::Until))
 }
 
 async fn setting(
-    store: &Store,
-    version: &Version,
+    store: &ObjectStoreClient,
+    version: &ObjectVersion,
     what: &str,
     doing: &str,
-) -> Result<Element, Fault> {
+) -> Result<XmlElement, S3Error> {
     let id = version.id.as_deref().unwrap_or("null");
-    let question = Question {
+    let question = S3Request {
         method: Method::Get,
         object: Some(&version.object),
         query: &[(what, ""), ("versionId", id)],
         body: None,
-        doing,
+        operation: doing,
     };
-    match store.ask(question).await {
+    match store.send(question).await {
         // The version has no such setting. The error code for this differs between object stores.
         Err(fault) if fault.failure.reason == FailureReason::Refused && fault.code != "AccessDenied" => {
-            Ok(Element::default())
+            Ok(XmlElement::default())
         }
         answer => answer,
     }

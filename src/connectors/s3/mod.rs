@@ -32,7 +32,7 @@ use self::names::{Name, fill};
 use self::reading::{Stop, read};
 use self::settings::{removes_old, replicas};
 use self::walking::Person;
-use domicile_buckets::Store;
+use domicile_buckets::ObjectStoreClient;
 use domicile_erasure::connector::{
     Answer, Connector, Limits, Presence, Residue, Subject, in_order, residue_of,
 };
@@ -74,7 +74,7 @@ impl S3 {
         })
     }
 
-    async fn store(&self, kept: &Kept) -> Result<Store, TargetError> {
+    async fn store(&self, kept: &Kept) -> Result<ObjectStoreClient, TargetError> {
         open(&self.place, &self.credentials, kept, &self.limits).await
     }
 
@@ -109,7 +109,7 @@ impl S3 {
             let mut evidence = self.evidence(&erased);
             // Only Amazon S3 is known to retain nothing else, so the replication status matters
             // only there.
-            if store.amazon {
+            if store.is_aws {
                 evidence.0.extend([erased.copied.evidence()]);
             }
             Ok(evidence)
@@ -166,7 +166,7 @@ impl S3 {
         let locked = seen.iter().flatten().any(|left| left.until.is_some());
         let known = Known {
             at,
-            amazon: store.amazon,
+            amazon: store.is_aws,
             replicas: replicas(&store, &self.names).await?,
             removes_old: if locked {
                 removes_old(&store, &self.names).await?

@@ -140,7 +140,7 @@ pub fn fill(names: &[Name], identifiers: &Identifiers) -> Result<Vec<OwnObjects>
                 name: number,
                 at: ObjectPath {
                     path,
-                    below: name.below,
+                    is_prefix: name.below,
                 },
             });
         }
@@ -206,11 +206,11 @@ mod tests {
             paths,
             ["u/12/", "a/12.png", "m/a.b@c.org.json", "m/a.b@c.org.txt"]
         );
-        assert!(places[0].at.has("u/12/") && places[0].at.has("u/12/a/b"));
+        assert!(places[0].at.matches("u/12/") && places[0].at.matches("u/12/a/b"));
         for other in ["u/12", "u/123/a", "u/1/2", "xu/12/", "a/12.png", ""] {
-            assert!(!places[0].at.has(other), "{other}");
+            assert!(!places[0].at.matches(other), "{other}");
         }
-        assert!(places[1].at.has("a/12.png") && !places[1].at.has("a/12.png2"));
+        assert!(places[1].at.matches("a/12.png") && !places[1].at.matches("a/12.png2"));
         // Glob characters are literal.
         assert_eq!(filled(&names, "*?[a]").unwrap()[0].at.path, "u/*?[a]/");
     }
@@ -296,7 +296,7 @@ mod tests {
                 let more = if name.below { more.as_str() } else { "" };
                 let object = name.example(&other) + more;
                 for place in &places {
-                    prop_assert!(!place.at.has(&object), "{} of {} is {}'s", object, other, value);
+                    prop_assert!(!place.at.matches(&object), "{} of {} is {}'s", object, other, value);
                 }
             }
         }

@@ -11,7 +11,7 @@ use jiff::Timestamp;
 
 use super::locks::{Lock, held, locks};
 use super::walking::{Found, Person, Walk, fail};
-use domicile_buckets::{Store, Version};
+use domicile_buckets::{ObjectStoreClient, ObjectVersion};
 use domicile_ledger::failure::TargetError;
 
 /// The versions of a data subject that remain after an erasure because of Object Lock.
@@ -40,7 +40,7 @@ impl From<TargetError> for Stop {
 
 /// Lists the objects of these data subjects and returns what remains of each.
 pub async fn read(
-    store: &Store,
+    store: &ObjectStoreClient,
     people: &[Person],
     whole: Duration,
 ) -> Result<Vec<Result<Locked, Stop>>, TargetError> {
@@ -50,14 +50,14 @@ pub async fn read(
     while let Some(found) = walk.step(store, &mut answers).await? {
         let mut old = Vec::new();
         for found in found {
-            match (found.entry.latest, found.entry.marker) {
+            match (found.entry.is_latest, found.entry.is_delete_marker) {
                 (true, true) => markers.push(found),
                 (false, false) => old.push(found),
                 (true, false) | (false, true) => fail(&mut answers, found.who, Stop::There),
             }
         }
         old.retain(|found| answers.get(found.who).is_some_and(Result::is_ok));
-        let versions: Vec<&Version> = old.iter().map(|f| &f.entry.version).collect();
+        let versions: Vec<&ObjectVersion> = old.iter().map(|f| &f.entry.version).collect();
         let locks = locks(store, &versions).await?;
         let mut locked = HashSet::new();
         for (found, lock) in old.iter().zip(locks) {
@@ -90,7 +90,7 @@ pub async fn read(
     }
     for (who, upload) in walk.uploads(store).await? {
         let open = answers.get(who).is_some_and(Result::is_ok);
-        if open && store.has_upload(&upload).await? {
+        if open && store.upload_exists(&upload).await? {
             fail(&mut answers, who, Stop::There);
         }
     }

@@ -9,7 +9,7 @@ use super::ending::PATIENCE_DAYS;
 use super::names::Name;
 use super::settings::{Replicas, removes_old, replicas};
 use crate::legacy_text;
-use domicile_buckets::{Element, Fault, ObjectPath, Question, Store, Version, location};
+use domicile_buckets::{XmlElement, S3Error, ObjectPath, S3Request, ObjectStoreClient, ObjectVersion, parse_bucket_location};
 use domicile_erasure::connector::ASSUMED_DAYS;
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::{Finding, Severity};
@@ -30,52 +30,52 @@ impl S3 {
     }
 
     /// Tries each required operation on keys with a random identifier.
-    async fn look_at_rights(&self, store: &Store) -> Result<Vec<Finding>, TargetError> {
+    async fn look_at_rights(&self, store: &ObjectStoreClient) -> Result<Vec<Finding>, TargetError> {
         let nobody = rand::random::<u128>().to_string();
         let mut findings = Vec::new();
         for name in &self.names {
             let at = ObjectPath {
                 path: name.example(&nobody),
-                below: name.below,
+                is_prefix: name.below,
             };
-            note(&mut findings, store.versions(&at, None).await)?;
-            let version = Version {
+            note(&mut findings, store.list_versions(&at, None).await)?;
+            let version = ObjectVersion {
                 object: at.path,
                 id: Some("null".into()),
             };
-            let kept = note(&mut findings, store.delete(&[&version]).await)?;
+            let kept = note(&mut findings, store.delete_versions(&[&version]).await)?;
             if kept.is_some_and(|kept| kept.values().any(|code| code == "AccessDenied")) {
                 let words = format!(
                     "the access key is not permitted to delete objects that match {}; grant it s3:DeleteObject and \
                      s3:DeleteObjectVersion on bucket {}",
                     name.text,
-                    store.name()
+                    store.bucket_name()
                 );
                 findings.push(Finding::new(Severity::Blocking, words));
             }
         }
-        note(&mut findings, store.uploads(None).await)?;
+        note(&mut findings, store.list_uploads(None).await)?;
         findings.sort();
         findings.dedup();
         Ok(findings)
     }
 
-    async fn look_at_settings(&self, store: &Store) -> Result<Vec<Finding>, TargetError> {
+    async fn look_at_settings(&self, store: &ObjectStoreClient) -> Result<Vec<Finding>, TargetError> {
         let asked = ["location", "versioning", "object-lock"];
         let answers = asked.map(|what| async move {
             let answer = store
-                .ask(Question::get(
+                .send(S3Request::get(
                     &[(what, "")],
                     "read the bucket configuration",
                 ))
                 .await;
             // Treat a setting that is missing or may not be read as unset.
             match answer {
-                Err(fault) if fault.failure.reason == FailureReason::Refused => Ok(Element::default()),
+                Err(fault) if fault.failure.reason == FailureReason::Refused => Ok(XmlElement::default()),
                 answer => answer,
             }
         });
-        let answers: Result<Vec<Element>, Fault> = join_all(answers).await.into_iter().collect();
+        let answers: Result<Vec<XmlElement>, S3Error> = join_all(answers).await.into_iter().collect();
         let answers = answers?;
         let [place, versioning, lock] = answers.as_slice() else {
             return Ok(Vec::new());
@@ -83,7 +83,7 @@ impl S3 {
         let along = self.names.iter().filter_map(Name::takes_along);
         let along = along.map(|words| Finding::new(Severity::Advice, words));
         let mut findings: Vec<Finding> = along.collect();
-        if let Some(there) = location(place)
+        if let Some(there) = parse_bucket_location(place)
             && there != store.region()
         {
             findings.push(Finding::new(
@@ -91,16 +91,16 @@ impl S3 {
                 format!(
                     "bucket {} is in region {there}, but signingRegion is {}. Correct signingRegion, and check that the target's \
                      `region` field names the Region in which the bucket is located",
-                    store.name(),
+                    store.bucket_name(),
                     store.region()
                 ),
             ));
         }
-        if versioning.text_of("MfaDelete") == "Enabled" {
+        if versioning.child_text("MfaDelete") == "Enabled" {
             let words = "the bucket has MFA delete enabled, so Domicile cannot delete object versions; disable MFA delete";
             findings.push(Finding::new(Severity::Blocking, words));
         }
-        if lock.text_of("ObjectLockEnabled") == "Enabled"
+        if lock.child_text("ObjectLockEnabled") == "Enabled"
             && removes_old(store, &self.names).await?.is_none()
         {
             findings.push(locks(lock));
@@ -117,7 +117,7 @@ impl S3 {
             )),
             Replicas::Nowhere => {}
         }
-        if !store.amazon && self.residue.is_none() {
+        if !store.is_aws && self.residue.is_none() {
             findings.push(Finding::new(
                 Severity::Advice,
                 format!(
@@ -143,11 +143,11 @@ fn replicated_bucket(bucket: &str) -> Finding {
 
 /// Reports Object Lock on a bucket that has no lifecycle rule to delete versions after their
 /// retention period.
-fn locks(lock: &Element) -> Finding {
+fn locks(lock: &XmlElement) -> Finding {
     let by_default = lock
         .child("Rule")
         .and_then(|rule| rule.child("DefaultRetention"));
-    let number = |name: &str| by_default.and_then(|d| d.text_of(name).parse::<u32>().ok());
+    let number = |name: &str| by_default.and_then(|d| d.child_text(name).parse::<u32>().ok());
     let years = number("Years").unwrap_or(0);
     let days = number("Days")
         .unwrap_or(0)
@@ -167,7 +167,7 @@ fn locks(lock: &Element) -> Finding {
 }
 
 /// Records a rejected request as a finding. Other errors, such as timeouts, are returned.
-fn note<T>(findings: &mut Vec<Finding>, answer: Result<T, Fault>) -> Result<Option<T>, TargetError> {
+fn note<T>(findings: &mut Vec<Finding>, answer: Result<T, S3Error>) -> Result<Option<T>, TargetError> {
     match answer {
         Ok(answer) => Ok(Some(answer)),
         Err(fault) if matches!(fault.failure.reason, FailureReason::Refused | FailureReason::Missing) => {
@@ -187,7 +187,7 @@ mod tests {
         let found = |retention: &str| {
             let lock =
                 format!("<L><Rule><DefaultRetention>{retention}</DefaultRetention></Rule></L>");
-            locks(&Element::parse(lock.as_bytes()).unwrap())
+            locks(&XmlElement::parse(lock.as_bytes()).unwrap())
         };
         assert_eq!(found("<Days>7</Days>").severity, Severity::Advice);
         assert_eq!(found("").severity, Severity::Advice);

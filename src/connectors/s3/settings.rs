@@ -3,7 +3,7 @@
 //! A replication configuration that cannot be read is reported as unknown, never as absent.
 
 use super::names::Name;
-use domicile_buckets::{Element, Fault, Question, Store};
+use domicile_buckets::{XmlElement, S3Error, S3Request, ObjectStoreClient};
 use domicile_ledger::failure::FailureReason;
 
 /// Where the object store replicates the bucket's objects.
@@ -18,10 +18,10 @@ pub enum Replicas {
 }
 
 /// Returns where objects that match these templates are replicated.
-pub async fn replicas(store: &Store, names: &[Name]) -> Result<Replicas, Fault> {
+pub async fn replicas(store: &ObjectStoreClient, names: &[Name]) -> Result<Replicas, S3Error> {
     let doing = "read the replication configuration (s3:GetReplicationConfiguration)";
     match store
-        .ask(Question::get(&[("replication", "")], doing))
+        .send(S3Request::get(&[("replication", "")], doing))
         .await
     {
         Ok(rules) => Ok(destinations(&rules, names)),
@@ -30,7 +30,7 @@ pub async fn replicas(store: &Store, names: &[Name]) -> Result<Replicas, Fault> 
             Ok(Replicas::Nowhere)
         }
         // Amazon S3 rejects this request when the bucket is addressed by an alias.
-        Err(fault) if store.amazon && fault.failure.reason == FailureReason::Refused => {
+        Err(fault) if store.is_aws && fault.failure.reason == FailureReason::Refused => {
             Ok(Replicas::Untold)
         }
         // The object store does not support replication.
@@ -42,25 +42,25 @@ pub async fn replicas(store: &Store, names: &[Name]) -> Result<Replicas, Fault> 
 /// Returns the days after which lifecycle rules delete the noncurrent versions of all matching
 /// objects, and then their delete markers. Returns `None` if they do not, or if the access key may
 /// not read the rules.
-pub async fn removes_old(store: &Store, names: &[Name]) -> Result<Option<u32>, Fault> {
+pub async fn removes_old(store: &ObjectStoreClient, names: &[Name]) -> Result<Option<u32>, S3Error> {
     let doing = "read the lifecycle configuration (s3:GetLifecycleConfiguration)";
-    match store.ask(Question::get(&[("lifecycle", "")], doing)).await {
+    match store.send(S3Request::get(&[("lifecycle", "")], doing)).await {
         Ok(rules) => Ok(days_of_old(&rules, names)),
         Err(fault) if fault.failure.reason == FailureReason::Refused => Ok(None),
         Err(fault) => Err(fault),
     }
 }
 
-fn destinations(rules: &Element, names: &[Name]) -> Replicas {
+fn destinations(rules: &XmlElement, names: &[Name]) -> Replicas {
     let mut buckets = Vec::new();
     // Include disabled rules, because the replicas that they created remain.
-    for rule in rules.all("Rule") {
+    for rule in rules.children_named("Rule") {
         let prefix = prefix(rule).unwrap_or_default();
         let touches = |name: &Name| name.head.starts_with(prefix) || prefix.starts_with(&name.head);
         if names.iter().any(touches) {
             let arn = rule
                 .child("Destination")
-                .map_or("", |to| to.text_of("Bucket"));
+                .map_or("", |to| to.child_text("Bucket"));
             let bucket = arn.rsplit(':').next().unwrap_or_default();
             let plain = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
             let known = !bucket.is_empty() && bucket.len() <= 63 && bucket.chars().all(plain);
@@ -84,19 +84,19 @@ fn destinations(rules: &Element, names: &[Name]) -> Replicas {
     }
 }
 
-fn days_of_old(rules: &Element, names: &[Name]) -> Option<u32> {
+fn days_of_old(rules: &XmlElement, names: &[Name]) -> Option<u32> {
     let days = names.iter().map(|name| {
-        let of = |rule: &&Element| prefix(rule).is_some_and(|prefix| name.head.starts_with(prefix));
+        let of = |rule: &&XmlElement| prefix(rule).is_some_and(|prefix| name.head.starts_with(prefix));
         let markers = enabled(rules).filter(of).any(|rule| {
             let ends = rule.child("Expiration");
             ends.is_some_and(|e| {
-                e.text_of("ExpiredObjectDeleteMarker") == "true" || e.child("Days").is_some()
+                e.child_text("ExpiredObjectDeleteMarker") == "true" || e.child("Days").is_some()
             })
         });
         let versions = enabled(rules).filter(of).filter_map(|rule| {
             let old = rule.child("NoncurrentVersionExpiration")?;
             let all = old.child("NewerNoncurrentVersions").is_none();
-            old.text_of("NoncurrentDays")
+            old.child_text("NoncurrentDays")
                 .parse::<u32>()
                 .ok()
                 .filter(|_| all)
@@ -108,19 +108,19 @@ fn days_of_old(rules: &Element, names: &[Name]) -> Option<u32> {
     days?.into_iter().max()
 }
 
-fn enabled(rules: &Element) -> impl Iterator<Item = &Element> {
+fn enabled(rules: &XmlElement) -> impl Iterator<Item = &XmlElement> {
     rules
-        .all("Rule")
-        .filter(|rule| rule.text_of("Status") == "Enabled")
+        .children_named("Rule")
+        .filter(|rule| rule.child_text("Status") == "Enabled")
 }
 
 /// Returns the key prefix to which a rule applies, or `None` if it also filters on something else.
-fn prefix(rule: &Element) -> Option<&str> {
+fn prefix(rule: &XmlElement) -> Option<&str> {
     match rule.child("Filter") {
-        None => Some(rule.text_of("Prefix")),
+        None => Some(rule.child_text("Prefix")),
         Some(filter) => {
             let only = filter.children.iter().all(|child| child.name == "Prefix");
-            only.then(|| filter.text_of("Prefix"))
+            only.then(|| filter.child_text("Prefix"))
         }
     }
 }
@@ -136,8 +136,8 @@ mod tests {
         ]
     }
 
-    fn parsed(rules: &str) -> Element {
-        Element::parse(format!("<R>{rules}</R>").as_bytes()).unwrap()
+    fn parsed(rules: &str) -> XmlElement {
+        XmlElement::parse(format!("<R>{rules}</R>").as_bytes()).unwrap()
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 
 use super::names::OwnObjects;
-use domicile_buckets::{Entry, Next, Store, Upload};
+use domicile_buckets::{VersionEntry, ListCursor, ObjectStoreClient, MultipartUpload};
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 pub const AT_ONCE: usize = 16;
@@ -24,13 +24,13 @@ pub struct Found {
     pub who: usize,
     /// Index of the template that matched.
     pub name: usize,
-    pub entry: Entry,
+    pub entry: VersionEntry,
 }
 
 struct Cursor<'p> {
     who: usize,
     place: &'p OwnObjects,
-    next: Option<Next>,
+    next: Option<ListCursor>,
 }
 
 /// Pages through all locations of a batch.
@@ -73,7 +73,7 @@ impl<'p> Walk<'p> {
     /// rejected or times out gets a failure in `results`.
     pub async fn step<T, E: From<TargetError>>(
         &mut self,
-        store: &Store,
+        store: &ObjectStoreClient,
         answers: &mut [Result<T, E>],
     ) -> Result<Option<Vec<Found>>, TargetError> {
         if self.begun.elapsed() > self.whole {
@@ -96,7 +96,7 @@ impl<'p> Walk<'p> {
             .collect();
         let pages = some
             .iter()
-            .map(|c| store.versions(&c.place.at, c.next.as_ref()));
+            .map(|c| store.list_versions(&c.place.at, c.next.as_ref()));
         let pages = join_all(pages).await;
         let mut all = Vec::new();
         for (cursor, page) in some.into_iter().zip(pages) {
@@ -127,15 +127,15 @@ impl<'p> Walk<'p> {
     }
 
     /// Returns the incomplete multipart uploads of the batch, each with its owner.
-    pub async fn uploads(&self, store: &Store) -> Result<Vec<(usize, Upload)>, TargetError> {
+    pub async fn uploads(&self, store: &ObjectStoreClient) -> Result<Vec<(usize, MultipartUpload)>, TargetError> {
         let mut found = Vec::new();
         let mut next = None;
         loop {
-            let (uploads, more) = store.uploads(next.as_ref()).await?;
+            let (uploads, more) = store.list_uploads(next.as_ref()).await?;
             for upload in uploads {
                 let people = self.people.iter().enumerate();
                 let whose =
-                    people.filter(|(_, p)| p.places.iter().any(|p| p.at.has(&upload.object)));
+                    people.filter(|(_, p)| p.places.iter().any(|p| p.at.matches(&upload.object)));
                 found.extend(whose.map(|(who, _)| (who, upload.clone())));
             }
             next = more;

@@ -12,7 +12,7 @@ use tokio::sync::Mutex;
 use super::answers::{OfPerson, understand};
 use super::message::{Keys, Message, Person, Unanswered};
 use domicile_api::rights_targets::files;
-use domicile_buckets::http::Http;
+use domicile_buckets::http::HttpClient;
 use domicile_erasure::connector::Limits;
 use domicile_erasure::credentials::{authority, secret};
 use domicile_ledger::failure::{TargetError, FailureReason};
@@ -29,7 +29,7 @@ pub struct Endpoint<'a> {
 #[derive(Default)]
 pub struct Caller {
     /// The HTTP client and the CA bundle with which it was built.
-    kept: Mutex<Option<(Option<Vec<u8>>, Http)>>,
+    kept: Mutex<Option<(Option<Vec<u8>>, HttpClient)>>,
     unanswered: Unanswered,
 }
 
@@ -41,7 +41,7 @@ impl Caller {
         limits: &Limits,
         to: Endpoint<'_>,
         message: &Message,
-    ) -> Result<(Http, RequestBuilder), TargetError> {
+    ) -> Result<(HttpClient, RequestBuilder), TargetError> {
         let keys = Keys::parse(&secret(credentials, files::SIGNING_KEY)?)?;
         let ca = authority(credentials)?;
         let url = Url::parse(to.url).map_err(|_| {
@@ -54,7 +54,7 @@ impl Caller {
         let http = match &*kept {
             Some((of, http)) if *of == ca => http.clone(),
             _ => {
-                let http = Http::new(ca.as_deref(), limits.connect, limits.answer)?;
+                let http = HttpClient::new(ca.as_deref(), limits.connect, limits.answer)?;
                 *kept = Some((ca, http.clone()));
                 http
             }
@@ -82,7 +82,7 @@ impl Caller {
         let (number, asked) = self.unanswered.number(to.url, people);
         let message = Message::new(number, people);
         let (http, request) = self.write(credentials, limits, to, &message).await?;
-        let reply = http.ask(request).await?;
+        let reply = http.send(request).await?;
         understood(reply.status, to.field)?;
         let said = understand(&message.ids, &reply.body)?;
         self.unanswered.answered(&asked);
@@ -96,13 +96,13 @@ impl Caller {
         limits: &Limits,
         to: Endpoint<'_>,
         person: &Person<'_>,
-    ) -> Result<domicile_buckets::http::Stream, TargetError> {
+    ) -> Result<domicile_buckets::http::StreamingResponse, TargetError> {
         let (number, asked) = self.unanswered.number(to.url, &[person]);
         // An export is safe to repeat, so a retry needs no stable message ID.
         self.unanswered.answered(&asked);
         let message = Message::new(number, &[person]);
         let (http, request) = self.write(credentials, limits, to, &message).await?;
-        let stream = http.begin(request).await?;
+        let stream = http.send_streaming(request).await?;
         understood(stream.status, to.field)?;
         Ok(stream)
     }

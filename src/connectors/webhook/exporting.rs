@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::answers::odd;
-use domicile_buckets::http::Stream;
+use domicile_buckets::http::StreamingResponse;
 use domicile_erasure::export::ExportWriter;
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::Evidence;
@@ -51,11 +51,11 @@ impl<'a> Lines<'a> {
     }
 
     /// Forwards the whole response. `timeout` limits the total time spent waiting for the service.
-    pub async fn all(mut self, mut from: Stream, patience: Duration) -> Result<Evidence, TargetError> {
+    pub async fn all(mut self, mut from: StreamingResponse, patience: Duration) -> Result<Evidence, TargetError> {
         let (mut rest, mut waited) = (Vec::new(), Duration::ZERO);
         loop {
             let begun = Instant::now();
-            let Some(bytes) = from.next().await? else {
+            let Some(bytes) = from.next_chunk().await? else {
                 break;
             };
             waited += begun.elapsed();
