@@ -7,7 +7,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use serde_json::json;
 
-use crate::{Answer, Connector, ExportWriter, TargetError, Presence, Residue, Subject};
+use crate::{SubjectResults, Connector, ExportWriter, TargetError, Presence, Residue, Subject};
 use domicile_api::rights_targets::IdentifierRequirements;
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::Target;
@@ -45,7 +45,7 @@ impl Connector for UnsearchedReporter {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Answer<Evidence>, TargetError>> {
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
         self.inner.erase(subjects)
     }
 
@@ -53,7 +53,7 @@ impl Connector for UnsearchedReporter {
         &'a self,
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
-    ) -> BoxFuture<'a, Result<Answer<Presence>, TargetError>> {
+    ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
         async move {
             let mut results = self.inner.probe(subjects, erased).await?;
             for (subject, result) in subjects.iter().zip(&mut results) {

@@ -27,13 +27,13 @@ mod webhook;
 mod withholding;
 
 pub use domicile_erasure::{
-    Answer, Connector, ExportWriter, Limits, Presence, Residue, Subject, bounded,
+    SubjectResults, Connector, ExportWriter, ConnectorLimits, Presence, Residue, Subject, check_combination_limit,
 };
 pub use domicile_ledger::failure::{TargetError, FailureReason};
 
 use std::path::Path;
 
-use domicile_erasure::PostgreSql;
+use domicile_erasure::PostgreSqlConnector;
 use domicile_ledger::workflow_file::{System, Target};
 
 /// Builds the connector for a target, or fails if the target's rules are invalid.
@@ -46,10 +46,10 @@ pub fn connect_within(
     tls: &Path,
     credentials: &Path,
     role: &str,
-    limits: Limits,
+    limits: ConnectorLimits,
 ) -> anyhow::Result<Box<dyn Connector>> {
     let connector: Box<dyn Connector> = match &target.system {
-        System::PostgreSql { store, erase } => Box::new(PostgreSql::new(
+        System::PostgreSql { store, erase } => Box::new(PostgreSqlConnector::new(
             target,
             store.as_ref(),
             erase,

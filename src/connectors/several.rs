@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use crate::legacy_text;
-use domicile_erasure::kinds::kind_column;
+use domicile_erasure::kinds::discriminator_column;
 use domicile_ledger::model::{Finding, Severity};
 
 /// An array on the path to a field.
@@ -132,7 +132,7 @@ pub fn any_kind<'n>(
     beside: impl IntoIterator<Item = &'n str>,
 ) -> Option<Finding> {
     let (object, own) = field.rsplit_once('.').unwrap_or(("", field));
-    let kind = kind_column(own, beside)?;
+    let kind = discriminator_column(own, beside)?;
     let kind = if object.is_empty() {
         kind.to_owned()
     } else {

@@ -13,8 +13,8 @@ use std::fmt;
 
 use uuid::Uuid;
 
-use domicile_erasure::needs::bounded;
-use domicile_erasure::needs::wanted;
+use domicile_erasure::needs::check_combination_limit;
+use domicile_erasure::needs::required_value;
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::Identifiers;
 use domicile_ledger::spelling;
@@ -207,9 +207,9 @@ pub fn combinations<'n>(
     names: &'n [String],
 ) -> Result<Vec<BTreeMap<&'n str, String>>, TargetError> {
     for name in names {
-        wanted(identifiers, name)?;
+        required_value(identifiers, name)?;
     }
-    bounded(identifiers, names)?;
+    check_combination_limit(identifiers, names)?;
     let mut persons = vec![BTreeMap::new()];
     for name in names {
         let values = identifiers.values(name).iter();

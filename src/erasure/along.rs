@@ -11,7 +11,7 @@ use domicile_api::rights_targets::TableErasure;
 
 /// A foreign key, with the names of both tables.
 #[derive(Clone, Debug)]
-pub struct Reference<'a> {
+pub struct ForeignKeyEdge<'a> {
     /// The ID of the referencing table.
     pub child: u32,
     pub child_name: &'a str,
@@ -25,90 +25,90 @@ pub struct Reference<'a> {
 }
 
 /// Finds the foreign keys along which an erasure deletes rows of other data subjects.
-pub struct Along<'a, R> {
+pub struct CascadeCheck<'a, R> {
     /// The foreign keys of the listed tables and of the tables that depend on them.
-    pub keys: &'a [Reference<'a>],
+    pub keys: &'a [ForeignKeyEdge<'a>],
     /// A function that returns the rules of a table.
     pub rules: R,
 }
 
-impl<'a, R, I> Along<'a, R>
+impl<'a, R, I> CascadeCheck<'a, R>
 where
     R: Fn(u32) -> I,
     I: Iterator<Item = &'a TableErasure>,
 {
     /// Returns the warnings, at most one for each referencing table.
     #[must_use]
-    pub fn findings(&self) -> Vec<String> {
-        let people: BTreeSet<u32> = self.keys.iter().map(|key| key.parent).collect();
-        let people: BTreeSet<u32> = people.into_iter().filter(|t| self.has_people(*t)).collect();
-        let mut told = BTreeSet::new();
-        let mut findings = Vec::new();
+    pub fn warnings(&self) -> Vec<String> {
+        let subject_tables: BTreeSet<u32> = self.keys.iter().map(|key| key.parent).collect();
+        let subject_tables: BTreeSet<u32> = subject_tables.into_iter().filter(|t| self.is_subject_table(*t)).collect();
+        let mut reported = BTreeSet::new();
+        let mut warnings = Vec::new();
         // A cascade within one table reaches other data subjects' replies. Coverage reports cascades among the data subjects themselves.
-        let is_relevant = |key: &&Reference<'_>| {
-            key.child != key.parent || (key.cascades && !people.contains(&key.child))
+        let is_relevant = |key: &&ForeignKeyEdge<'_>| {
+            key.child != key.parent || (key.cascades && !subject_tables.contains(&key.child))
         };
         for key in self.keys.iter().filter(is_relevant) {
-            let follows = !key.cascades && (self.rules)(key.child).any(|rule| follows(rule, key));
-            if !key.cascades && !follows {
+            let is_followed = !key.cascades && (self.rules)(key.child).any(|rule| deletes_by_key(rule, key));
+            if !key.cascades && !is_followed {
                 continue;
             }
-            let own = match people.contains(&key.parent) {
+            let owner_columns = match subject_tables.contains(&key.parent) {
                 true => key.columns.iter().map(String::as_str).collect(),
-                false => self.owners(key.parent, &people),
+                false => self.owner_columns(key.parent, &subject_tables),
             };
             let others = self
                 .keys
                 .iter()
                 .filter(|other| other.child == key.child && other.columns != key.columns);
             let mut others = others.filter(|other| {
-                let is_direct = people.contains(&other.parent);
-                if !follows {
+                let is_direct = subject_tables.contains(&other.parent);
+                if !is_followed {
                     // No rule has decided about this cascade, and equal column names prove nothing: a comment and its post both
                     // have a user_id.
                     let has_owner = || {
-                        other.parent != key.child && !self.owners(other.parent, &people).is_empty()
+                        other.parent != key.child && !self.owner_columns(other.parent, &subject_tables).is_empty()
                     };
                     return is_direct || has_owner();
                 }
-                let named = |column: &String| {
-                    own.contains(column.as_str())
-                        || (self.rules)(key.child).any(|rule| names(rule, column))
+                let is_known = |column: &String| {
+                    owner_columns.contains(column.as_str())
+                        || (self.rules)(key.child).any(|rule| mentions_column(rule, column))
                 };
-                is_direct && !other.columns.iter().all(named)
+                is_direct && !other.columns.iter().all(is_known)
             });
             if let Some(other) = others.next()
-                && told.insert(key.child)
+                && reported.insert(key.child)
             {
-                findings.push(words(key, other, follows));
+                warnings.push(format_warning(key, other, is_followed));
             }
         }
-        findings
+        warnings
     }
 
     /// Returns whether a table holds the data subjects themselves rather than rows that they own: a
     /// rule searches it by identifier, and it refers to no other such table.
-    fn has_people(&self, table: u32) -> bool {
-        let searched = |table| (self.rules)(table).any(|rule| !rule.columns.is_empty());
-        let mut refers = self.keys.iter().filter(|key| key.child == table);
-        searched(table) && !refers.any(|key| key.parent != table && searched(key.parent))
+    fn is_subject_table(&self, table: u32) -> bool {
+        let is_searched = |table| (self.rules)(table).any(|rule| !rule.columns.is_empty());
+        let mut outgoing = self.keys.iter().filter(|key| key.child == table);
+        is_searched(table) && !outgoing.any(|key| key.parent != table && is_searched(key.parent))
     }
 
     /// Returns the columns that identify the owner of a table's rows, in that table or in its
     /// ancestors.
-    fn owners(&self, table: u32, people: &BTreeSet<u32>) -> BTreeSet<&'a str> {
-        let (mut owners, mut met, mut open) = (BTreeSet::new(), BTreeSet::new(), vec![table]);
-        while let Some(table) = open.pop() {
-            if !met.insert(table) {
+    fn owner_columns(&self, table: u32, subject_tables: &BTreeSet<u32>) -> BTreeSet<&'a str> {
+        let (mut owners, mut visited, mut pending) = (BTreeSet::new(), BTreeSet::new(), vec![table]);
+        while let Some(table) = pending.pop() {
+            if !visited.insert(table) {
                 continue;
             }
-            let by = (self.rules)(table).flat_map(|rule| rule.columns.keys());
-            owners.extend(by.map(String::as_str));
+            let matched_columns = (self.rules)(table).flat_map(|rule| rule.columns.keys());
+            owners.extend(matched_columns.map(String::as_str));
             for key in self.keys.iter().filter(|key| key.child == table) {
-                if people.contains(&key.parent) {
+                if subject_tables.contains(&key.parent) {
                     owners.extend(key.columns.iter().map(String::as_str));
                 } else {
-                    open.push(key.parent);
+                    pending.push(key.parent);
                 }
             }
         }
@@ -120,29 +120,29 @@ where
 /// different columns, such as `sender` and `recipient`. A row that matches in one column can
 /// identify another data subject in the other.
 #[must_use]
-pub fn either_end(rules: &[TableErasure]) -> Vec<String> {
-    let mut ends: BTreeMap<(&str, &str), BTreeSet<&str>> = BTreeMap::new();
+pub fn multi_party_warnings(rules: &[TableErasure]) -> Vec<String> {
+    let mut matched_columns: BTreeMap<(&str, &str), BTreeSet<&str>> = BTreeMap::new();
     for rule in rules.iter().filter(|rule| rule.clear_columns.is_empty()) {
         if let Some((column, identifier)) = rule.columns.first_key_value()
             && rule.columns.len() == 1
         {
-            let columns = ends.entry((&rule.table, identifier)).or_default();
+            let columns = matched_columns.entry((&rule.table, identifier)).or_default();
             columns.insert(column);
         }
     }
-    let several = ends.into_iter().filter(|(_, columns)| columns.len() > 1);
-    let words = several.map(|((table, _), columns)| {
+    let multi_party = matched_columns.into_iter().filter(|(_, columns)| columns.len() > 1);
+    let warnings = multi_party.map(|((table, _), columns)| {
         let columns = columns.into_iter().collect::<Vec<_>>().join(" or ");
         format!(
             "an erasure deletes a row of {table} if the data subject appears in {columns}, even if the row also identifies a different \
              data subject in another of these columns. To keep such rows, clear the data subject's columns instead (clearColumns)"
         )
     });
-    words.collect()
+    warnings.collect()
 }
 
 /// Returns whether a rule deletes rows by following this foreign key.
-fn follows(rule: &TableErasure, key: &Reference<'_>) -> bool {
+fn deletes_by_key(rule: &TableErasure, key: &ForeignKeyEdge<'_>) -> bool {
     let mut columns = key.columns.iter();
     rule.clear_columns.is_empty()
         && can_find_by(rule, key.columns)
@@ -150,29 +150,29 @@ fn follows(rule: &TableErasure, key: &Reference<'_>) -> bool {
 }
 
 /// Returns whether a rule matches or clears a column.
-fn names(rule: &TableErasure, column: &String) -> bool {
+fn mentions_column(rule: &TableErasure, column: &String) -> bool {
     matches_column(rule, column) || rule.clear_columns.contains(column)
 }
 
-fn words(key: &Reference<'_>, other: &Reference<'_>, follows: bool) -> String {
+fn format_warning(key: &ForeignKeyEdge<'_>, other: &ForeignKeyEdge<'_>, is_followed: bool) -> String {
     let (child, parent) = (key.child_name, key.parent_name);
-    let (by, whom) = (key.columns.join(", "), other.columns.join(", "));
+    let (key_columns, other_columns) = (key.columns.join(", "), other.columns.join(", "));
     if key.child == key.parent {
         return format!(
-            "deleting a row of {child} cascades to the rows of {child} that refer to it by {by}, even if {whom} in those rows identifies \
-             another data subject. To keep those rows, change the foreign key on {by} to ON DELETE SET NULL"
+            "deleting a row of {child} cascades to the rows of {child} that refer to it by {key_columns}, even if {other_columns} in those rows identifies \
+             another data subject. To keep those rows, change the foreign key on {key_columns} to ON DELETE SET NULL"
         );
     }
-    let instead = if follows {
-        format!("add {by} to clearColumns in the rule for {child}")
+    let remedy = if is_followed {
+        format!("add {key_columns} to clearColumns in the rule for {child}")
     } else {
         format!(
-            "change the foreign key on {by} to ON DELETE SET NULL, or clear columns of {parent} instead of deleting its rows"
+            "change the foreign key on {key_columns} to ON DELETE SET NULL, or clear columns of {parent} instead of deleting its rows"
         )
     };
     format!(
-        "erasing a row of {parent} also deletes the rows of {child} that refer to it, even if {whom} in those rows refers to another \
-         data subject. To keep those rows, {instead}"
+        "erasing a row of {parent} also deletes the rows of {child} that refer to it, even if {other_columns} in those rows refers to another \
+         data subject. To keep those rows, {remedy}"
     )
 }
 
@@ -181,103 +181,103 @@ mod tests {
     use super::*;
 
     const USERS: u32 = 1;
-    const NAMES: [&str; 5] = ["", "users", "teams", "members", "messages"];
+    const TABLE_NAMES: [&str; 5] = ["", "users", "teams", "members", "messages"];
 
     fn rule(column: &str, follow: Option<&str>) -> TableErasure {
-        let by = |column: &str, what: &str| [(column.to_owned(), what.to_owned())].into();
+        let mapping = |column: &str, value: &str| [(column.to_owned(), value.to_owned())].into();
         match follow {
             None => TableErasure {
-                columns: by(column, "userId"),
+                columns: mapping(column, "userId"),
                 ..TableErasure::default()
             },
             Some(table) => TableErasure {
-                follow: by(column, table),
+                follow: mapping(column, table),
                 ..TableErasure::default()
             },
         }
     }
 
     /// Returns the warnings for keys given as `(child, column, parent, cascades)`.
-    fn said(keys: &[(u32, &str, u32, bool)], rules: &[(u32, TableErasure)]) -> Vec<String> {
+    fn warnings_for(keys: &[(u32, &str, u32, bool)], rules: &[(u32, TableErasure)]) -> Vec<String> {
         let columns: Vec<Vec<String>> = keys.iter().map(|key| vec![key.1.to_owned()]).collect();
         let keys = keys.iter().zip(&columns);
-        let keys = keys.map(|((child, _, parent, cascades), columns)| Reference {
+        let keys = keys.map(|((child, _, parent, cascades), columns)| ForeignKeyEdge {
             child: *child,
-            child_name: NAMES[*child as usize],
+            child_name: TABLE_NAMES[*child as usize],
             columns,
             parent: *parent,
-            parent_name: NAMES[*parent as usize],
+            parent_name: TABLE_NAMES[*parent as usize],
             cascades: *cascades,
         });
-        let keys: Vec<Reference<'_>> = keys.collect();
-        let of = |table: u32| {
+        let keys: Vec<ForeignKeyEdge<'_>> = keys.collect();
+        let rules_of = |table: u32| {
             rules
                 .iter()
                 .filter(move |(t, _)| *t == table)
                 .map(|(_, rule)| rule)
         };
-        Along {
+        CascadeCheck {
             keys: &keys,
-            rules: of,
+            rules: rules_of,
         }
-        .findings()
+        .warnings()
     }
 
     #[test]
-    fn messages_have_somebody_else_at_their_other_end() {
+    fn warns_when_message_has_another_recipient() {
         let users = (USERS, rule("email", None));
-        let ends = [(4, "sender", USERS, true), (4, "recipient", USERS, false)];
-        let found = said(&ends, std::slice::from_ref(&users));
-        assert_eq!(found.len(), 1);
+        let keys = [(4, "sender", USERS, true), (4, "recipient", USERS, false)];
+        let warnings = warnings_for(&keys, std::slice::from_ref(&users));
+        assert_eq!(warnings.len(), 1);
         assert!(
-            found[0].starts_with(
+            warnings[0].starts_with(
                 "erasing a row of users also deletes the rows of messages that refer to it, even if recipient in those rows refers"
             ),
-            "{found:?}"
+            "{warnings:?}"
         );
         // A `follow` rule causes the same warning, unless another rule covers the other column.
-        let ends = ends.map(|(child, column, parent, _)| (child, column, parent, false));
+        let keys = keys.map(|(child, column, parent, _)| (child, column, parent, false));
         let sent = (4, rule("sender", Some("users")));
-        assert_eq!(said(&ends, &[users.clone(), sent.clone()]).len(), 1);
+        assert_eq!(warnings_for(&keys, &[users.clone(), sent.clone()]).len(), 1);
         let received = (4, rule("recipient", Some("users")));
-        assert_eq!(said(&ends, &[users.clone(), sent, received]), [""; 0]);
-        assert_eq!(said(&ends, &[users]), [""; 0]);
+        assert_eq!(warnings_for(&keys, &[users.clone(), sent, received]), [""; 0]);
+        assert_eq!(warnings_for(&keys, &[users]), [""; 0]);
     }
 
     #[test]
-    fn a_cascade_within_one_table_deletes_the_replies_of_other_data_subjects() {
+    fn warns_when_self_referencing_cascade_deletes_replies() {
         let rules = [
             (USERS, rule("id", None)),
             (4, rule("sender", Some("users"))),
         ];
         let thread = |cascades| [(4, "sender", USERS, false), (4, "reply_to", 4, cascades)];
-        let found = said(&thread(true), &rules);
+        let warnings = warnings_for(&thread(true), &rules);
         assert!(
-            found[0].starts_with("deleting a row of messages cascades to the rows of messages that refer to it by reply_to"),
-            "{found:?}"
+            warnings[0].starts_with("deleting a row of messages cascades to the rows of messages that refer to it by reply_to"),
+            "{warnings:?}"
         );
-        assert_eq!(said(&thread(false), &rules), [""; 0]);
+        assert_eq!(warnings_for(&thread(false), &rules), [""; 0]);
     }
 
     #[test]
-    fn a_person_may_be_at_either_end_of_a_row() {
+    fn warns_when_identifier_is_matched_in_several_columns() {
         let mail = |column: &str| TableErasure {
             table: "mail".into(),
             ..rule(column, None)
         };
-        let told = either_end(&[mail("sender"), mail("recipient")]);
-        assert!(told[0].contains("in recipient or sender"), "{told:?}");
+        let warnings = multi_party_warnings(&[mail("sender"), mail("recipient")]);
+        assert!(warnings[0].contains("in recipient or sender"), "{warnings:?}");
         assert_eq!(
-            either_end(&[mail("sender"), rule("recipient", None)]),
+            multi_party_warnings(&[mail("sender"), rule("recipient", None)]),
             [""; 0]
         );
-        let mut kept = mail("recipient");
-        kept.clear_columns = vec!["recipient".into()];
-        assert_eq!(either_end(&[mail("sender"), kept]), [""; 0]);
+        let mut clearing_rule = mail("recipient");
+        clearing_rule.clear_columns = vec!["recipient".into()];
+        assert_eq!(multi_party_warnings(&[mail("sender"), clearing_rule]), [""; 0]);
     }
 
     #[test]
-    fn members_go_with_the_team_of_somebody_else() {
+    fn warns_when_deleting_team_deletes_its_members() {
         let users = (USERS, rule("id", None));
         let team = |owner, member| {
             [
@@ -286,15 +286,15 @@ mod tests {
                 (3, member, USERS, false),
             ]
         };
-        let found = said(&team("owner_id", "user_id"), std::slice::from_ref(&users));
+        let warnings = warnings_for(&team("owner_id", "user_id"), std::slice::from_ref(&users));
         assert!(
-            found[0].contains(
+            warnings[0].contains(
                 "a row of teams also deletes the rows of members that refer to it, even if user_id"
             ),
-            "{found:?}"
+            "{warnings:?}"
         );
-        assert_eq!(found.len(), 1);
+        assert_eq!(warnings.len(), 1);
         // The warning is the same if both columns have the same name.
-        assert_eq!(said(&team("user_id", "user_id"), &[users]), found);
+        assert_eq!(warnings_for(&team("user_id", "user_id"), &[users]), warnings);
     }
 }

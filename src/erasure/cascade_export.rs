@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, Value, json};
 
 use crate::joins::{Exclusions, Join, RuleJoins};
-use crate::key_names::names_owner;
+use crate::key_names::is_owner_column;
 use crate::rule_graph::{ForeignKey, ReadAccess, RuleGraph, reachable};
 use domicile_ledger::model::Evidence;
 
@@ -56,18 +56,18 @@ impl CascadeExport {
 }
 
 /// A rule before the indexes of all rules are known: the keys that must lead to the data subject, and those that must be NULL.
-struct Draft<'a> {
+struct DraftRule<'a> {
     followed: Vec<ForeignKey<'a>>,
-    unset: Vec<ForeignKey<'a>>,
+    null_keys: Vec<ForeignKey<'a>>,
 }
 
 /// For each table, the tables whose rows are needed to find its rows.
 #[derive(Default)]
-struct Dependencies(BTreeMap<u32, BTreeSet<u32>>);
+struct TableDependencies(BTreeMap<u32, BTreeSet<u32>>);
 
-impl Dependencies {
+impl TableDependencies {
     /// Adds the join along a foreign key and returns `true`, unless the join would create a cycle.
-    fn add(&mut self, key: &ForeignKey<'_>) -> bool {
+    fn try_add(&mut self, key: &ForeignKey<'_>) -> bool {
         let parents = |table| self.0.get(&table).into_iter().flatten().copied();
         let acyclic = !reachable(key.parent, parents).contains(&key.child);
         if acyclic {
@@ -79,14 +79,14 @@ impl Dependencies {
 
 /// Plans the export for rules that [`crate::joins::resolve`] has accepted.
 #[must_use]
-pub fn plan(graph: &RuleGraph<'_>) -> CascadeExport {
+pub fn plan_cascade_export(graph: &RuleGraph<'_>) -> CascadeExport {
     let mut export = CascadeExport::default();
-    let mut dependencies = Dependencies::default();
+    let mut dependencies = TableDependencies::default();
     for listed in &graph.rules {
         let joined = listed
             .rule
             .joined_tables()
-            .filter_map(|name| graph.table_named(name));
+            .filter_map(|name| graph.table_by_name(name));
         dependencies
             .0
             .entry(listed.table)
@@ -97,15 +97,15 @@ pub fn plan(graph: &RuleGraph<'_>) -> CascadeExport {
     let mut exported: BTreeSet<u32> = listed.filter(|t| graph.has_own_rows(*t)).collect();
     let mut cascades = Vec::new();
     for key in graph.cascades() {
-        let name = graph.name(key.child).to_owned();
+        let name = graph.table_name(key.child).to_owned();
         if graph.has_own_rows(key.child) {
             // The table's own rules define which of its rows are the data subject's.
             export.partial.insert(name);
-        } else if key.key.access != ReadAccess::Table
-            || export.unreadable.contains(graph.name(key.parent))
+        } else if key.constraint.access != ReadAccess::Table
+            || export.unreadable.contains(graph.table_name(key.parent))
         {
             export.unreadable.insert(name);
-        } else if exported.contains(&key.parent) && dependencies.add(&key) {
+        } else if exported.contains(&key.parent) && dependencies.try_add(&key) {
             exported.insert(key.child);
             cascades.push(key);
         } else {
@@ -114,47 +114,47 @@ pub fn plan(graph: &RuleGraph<'_>) -> CascadeExport {
     }
     let mut drafts = Vec::new();
     for key in cascades {
-        let others = other_keys(graph, &key);
-        if !others.is_empty() || export.partial.contains(graph.name(key.parent)) {
-            export.partial.insert(graph.name(key.child).to_owned());
+        let others = other_owner_keys(graph, &key);
+        if !others.is_empty() || export.partial.contains(graph.table_name(key.parent)) {
+            export.partial.insert(graph.table_name(key.child).to_owned());
         }
-        let mut variants = vec![Draft {
+        let mut variants = vec![DraftRule {
             followed: vec![key],
-            unset: Vec::new(),
+            null_keys: Vec::new(),
         }];
         for (count, other) in others.into_iter().enumerate() {
             let optional = count < MAX_OPTIONAL_KEYS
                 && exported.contains(&other.parent)
-                && dependencies.add(&other);
+                && dependencies.try_add(&other);
             let mut following = Vec::new();
             for draft in &mut variants {
                 if optional {
-                    following.push(Draft {
+                    following.push(DraftRule {
                         followed: [draft.followed.as_slice(), &[other]].concat(),
-                        unset: draft.unset.clone(),
+                        null_keys: draft.null_keys.clone(),
                     });
                 }
-                draft.unset.push(other);
+                draft.null_keys.push(other);
             }
             variants.append(&mut following);
         }
         drafts.extend(variants.into_iter().map(|draft| (key.child, draft)));
     }
-    export.rules = number_rules(graph, &drafts);
+    export.rules = finalize_rules(graph, &drafts);
     export
 }
 
 /// Returns the other foreign keys by which a row that `key` leads to could belong to another data
 /// subject. A direct key alone does not show ownership: either of `buyer_id` and `seller_id` could
 /// identify the owner.
-fn other_keys<'a>(graph: &RuleGraph<'a>, key: &ForeignKey<'a>) -> Vec<ForeignKey<'a>> {
+fn other_owner_keys<'a>(graph: &RuleGraph<'a>, key: &ForeignKey<'a>) -> Vec<ForeignKey<'a>> {
     let keys = graph.outgoing(key.child).iter();
     let owners: Vec<_> = keys.filter(|key| is_owner_key(graph, key)).collect();
-    if matches!(owners[..], [only] if only.is(key)) {
+    if matches!(owners[..], [only] if only.is_same(key)) {
         return Vec::new();
     }
     let others = graph.outgoing(key.child).iter().filter(|other| {
-        !other.is(key) && other.parent != key.child && graph.leads_to_subjects(other.parent)
+        !other.is_same(key) && other.parent != key.child && graph.leads_to_subjects(other.parent)
     });
     others.copied().collect()
 }
@@ -163,14 +163,14 @@ fn other_keys<'a>(graph: &RuleGraph<'a>, key: &ForeignKey<'a>) -> Vec<ForeignKey
 /// column, such as `comments.user_id`.
 fn is_owner_key(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> bool {
     // Posts that a rule finds by their author's e-mail address, and that refer to `users`, are not the data subjects.
-    let mut upward = graph.outgoing(key.parent).iter();
+    let mut parent_keys = graph.outgoing(key.parent).iter();
     let mut columns = key.columns.iter();
     graph.identifies_subjects(key.parent)
-        && upward.all(|up| up.parent == key.parent || !graph.leads_to_subjects(up.parent))
-        && columns.any(|column| names_owner(column, graph.name(key.parent)))
+        && parent_keys.all(|parent_key| parent_key.parent == key.parent || !graph.leads_to_subjects(parent_key.parent))
+        && columns.any(|column| is_owner_column(column, graph.table_name(key.parent)))
 }
 
-fn number_rules(graph: &RuleGraph<'_>, drafts: &[(u32, Draft<'_>)]) -> Vec<CascadeRule> {
+fn finalize_rules(graph: &RuleGraph<'_>, drafts: &[(u32, DraftRule<'_>)]) -> Vec<CascadeRule> {
     let mut indexes: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
     for (offset, (table, _)) in drafts.iter().enumerate() {
         indexes
@@ -183,16 +183,16 @@ fn number_rules(graph: &RuleGraph<'_>, drafts: &[(u32, Draft<'_>)]) -> Vec<Casca
         let added = indexes.get(&key.parent).into_iter().flatten().copied();
         Join {
             rules: declared.chain(added).collect(),
-            links: key.pairs().map(|(a, b)| (a.clone(), b.clone())).collect(),
+            column_pairs: key.pairs().map(|(a, b)| (a.clone(), b.clone())).collect(),
         }
     };
     let rules = drafts.iter().map(|(table, draft)| CascadeRule {
         table: *table,
-        name: graph.name(*table).to_owned(),
+        name: graph.table_name(*table).to_owned(),
         joins: RuleJoins {
             joins: draft.followed.iter().map(join).collect(),
             exclusions: Exclusions {
-                unset_keys: draft.unset.iter().map(|key| key.columns.to_vec()).collect(),
+                null_keys: draft.null_keys.iter().map(|key| key.columns.to_vec()).collect(),
                 referrers: Vec::new(),
             },
             clears_reference: false,

@@ -22,24 +22,24 @@ pub struct Subject<'a> {
 }
 
 /// One result for each data subject, in input order.
-pub type Answer<T> = Vec<Result<T, TargetError>>;
+pub type SubjectResults<T> = Vec<Result<T, TargetError>>;
 
 /// Merges early failures and later results into one result for each data subject, in input order.
 /// `results` has no entry for a subject who already has a failure.
-pub fn in_order<T>(
+pub fn merge_results<T>(
     failures: Vec<Option<TargetError>>,
-    answers: impl IntoIterator<Item = Result<T, TargetError>>,
-) -> Answer<T> {
-    let mut answers = answers.into_iter();
-    let all = failures.into_iter().map(|failure| match failure {
+    results: impl IntoIterator<Item = Result<T, TargetError>>,
+) -> SubjectResults<T> {
+    let mut results = results.into_iter();
+    let merged = failures.into_iter().map(|failure| match failure {
         Some(failure) => Err(failure),
-        None => answers.next().unwrap_or_else(|| Err(unanswered())),
+        None => results.next().unwrap_or_else(|| Err(missing_result_error())),
     });
-    all.collect()
+    merged.collect()
 }
 
 /// Returns the error for a data subject without a result, who must not count as erased.
-pub fn unanswered() -> TargetError {
+pub fn missing_result_error() -> TargetError {
     TargetError::new(
         FailureReason::Protocol,
         "the connector returned no result for this data subject",
@@ -55,18 +55,18 @@ pub enum Presence {
         evidence: Evidence,
         /// The time until which erased bytes may remain in copies that serve no queries. `None` if
         /// no such copy is known.
-        bounded: Option<Timestamp>,
+        residue_until: Option<Timestamp>,
     },
     /// The probe found no data, but the target could still lose the erasure, for example in a
     /// crash. The step stays open and is probed again.
-    Unsettled {
+    NotDurable {
         /// What was read, when, and from where.
         evidence: Evidence,
         /// The delay before the next probe.
-        again: Duration,
+        retry_after: Duration,
     },
     /// The data is still present, or has reappeared.
-    StillThere,
+    Present,
 }
 
 /// How long erased bytes may remain in a target's own copies, such as backups, snapshots and log
@@ -80,8 +80,8 @@ pub struct Residue {
 impl Residue {
     /// Returns the latest time until which data that was erased at `erased_at` may remain.
     #[must_use]
-    pub fn until(self, erased: Timestamp) -> Timestamp {
-        erased
+    pub fn expires_at(self, erased_at: Timestamp) -> Timestamp {
+        erased_at
             .checked_add(SignedDuration::from_hours(i64::from(self.days) * 24))
             .unwrap_or(Timestamp::MAX)
     }
@@ -97,7 +97,7 @@ pub trait Connector: Send + Sync {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Answer<Evidence>, TargetError>>;
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>>;
 
     /// Checks whether any data of `subjects` remains, using a different connection than the
     /// erasure. `erased` is the evidence that [`Connector::erase`] returned for each subject. It
@@ -106,7 +106,7 @@ pub trait Connector: Send + Sync {
         &'a self,
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
-    ) -> BoxFuture<'a, Result<Answer<Presence>, TargetError>>;
+    ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>>;
 
     /// Streams all of a data subject's data to `writer`, and returns evidence of how much was
     /// exported. Uses the erasure rules, and includes rows that an erasure keeps. A retry starts
@@ -114,7 +114,7 @@ pub trait Connector: Send + Sync {
     fn export<'a>(
         &'a self,
         subject: Subject<'a>,
-        to: &'a mut dyn ExportWriter,
+        writer: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, TargetError>>;
 
     /// Reads the columns of the exported tables, and of the tables with these names in any schema. Only SQL targets have a catalog.
@@ -138,56 +138,56 @@ pub trait Connector: Send + Sync {
 
 /// A connector's timeouts. Every wait in a connector is bounded by these, and by no other limit.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub struct ConnectorLimits {
     /// The timeout for establishing a connection.
     pub connect: Duration,
     /// The timeout for one response, including that to a commit.
-    pub answer: Duration,
+    pub response: Duration,
     /// The timeout for acquiring a lock that another session holds.
     pub lock: Duration,
     /// The time budget for optional work: isolating the subject that made a batch fail, or finding
     /// out which subjects have any data. When it runs out, the remaining subjects are left for the
     /// next attempt, or are all processed.
-    pub halving: Duration,
+    pub bisection: Duration,
     /// How long to wait for standbys and replicas to catch up with the primary.
-    pub standbys: Duration,
+    pub replication: Duration,
     /// The timeout for an entire erasure or probe that takes many round trips, such as a keyspace
     /// scan.
-    pub whole: Duration,
+    pub operation: Duration,
 }
 
-impl Default for Limits {
+impl Default for ConnectorLimits {
     fn default() -> Self {
         Self {
             connect: Duration::from_secs(5),
-            answer: Duration::from_secs(30),
+            response: Duration::from_secs(30),
             lock: Duration::from_secs(2),
-            halving: Duration::from_secs(15),
-            standbys: Duration::from_secs(2),
-            whole: Duration::from_secs(300),
+            bisection: Duration::from_secs(15),
+            replication: Duration::from_secs(2),
+            operation: Duration::from_secs(300),
         }
     }
 }
 
-impl Limits {
+impl ConnectorLimits {
     /// Runs an entire erasure or probe under the operation timeout.
-    pub async fn in_time<T>(
+    pub async fn with_timeout<T>(
         &self,
         work: impl Future<Output = Result<T, TargetError>> + Send,
     ) -> Result<T, TargetError> {
-        let done = tokio::time::timeout(self.whole, Box::pin(work)).await;
-        done.unwrap_or_else(|_| {
-            let words = format!(
+        let result = tokio::time::timeout(self.operation, Box::pin(work)).await;
+        result.unwrap_or_else(|_| {
+            let message = format!(
                 "the operation on the target timed out after {}s",
-                self.whole.as_secs()
+                self.operation.as_secs()
             );
-            Err(TargetError::new(FailureReason::Timeout, words).mark_maybe_applied())
+            Err(TargetError::new(FailureReason::Timeout, message).mark_maybe_applied())
         })
     }
 }
 
 /// Returns the residue period that the target declares in `residueDays`.
-pub fn residue_of(target: &Target) -> Option<Residue> {
+pub fn declared_residue(target: &Target) -> Option<Residue> {
     let days = target.residue_days.and_then(|d| u32::try_from(d).ok())?;
     Some(Residue { days })
 }
@@ -195,18 +195,18 @@ pub fn residue_of(target: &Target) -> Option<Residue> {
 /// The residue period, in days, for a target that does not set `residueDays`. It covers data that
 /// no query returns, for example in an append-only log that awaits its rewrite, in the blocks of a
 /// stream, or in a replica's files.
-pub const ASSUMED_DAYS: u32 = 30;
+pub const DEFAULT_RESIDUE_DAYS: u32 = 30;
 
 /// Returns the declared residue period, or else the default. Records in `evidence` when the default
 /// is used.
-pub fn residue_or_assumed(
+pub fn residue_or_default(
     residue: Option<Residue>,
     evidence: &mut serde_json::Map<String, serde_json::Value>,
 ) -> Residue {
     residue.unwrap_or_else(|| {
-        let words =
+        let message =
             "the default residue period is assumed, because the target does not set residueDays";
-        evidence.insert("residue".into(), words.into());
-        Residue { days: ASSUMED_DAYS }
+        evidence.insert("residue".into(), message.into());
+        Residue { days: DEFAULT_RESIDUE_DAYS }
     })
 }

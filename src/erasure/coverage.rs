@@ -6,18 +6,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::along::{Along, Reference};
+use crate::along::{CascadeCheck, ForeignKeyEdge};
 use crate::cascade_export;
-use crate::kinds::plain;
+use crate::kinds::normalize_name;
 use crate::rule_graph::{
-    ForeignKey, Listed, OnDelete, RuleGraph, columns_to_clear, matches_column,
+    ForeignKey, TableRule, OnDelete, RuleGraph, columns_to_clear, matches_column,
 };
 use domicile_api::rights_targets::TableErasure;
 use domicile_api::table_name;
 use domicile_ledger::model::{Finding, Severity};
 
 /// Substrings of column names that indicate personal data.
-const PERSONAL_PARTS: [&str; 18] = [
+const PERSONAL_COLUMN_SUBSTRINGS: [&str; 18] = [
     "addressline",
     "birth",
     "cardnumber",
@@ -38,9 +38,9 @@ const PERSONAL_PARTS: [&str; 18] = [
     "zipcode",
 ];
 /// Column names that indicate personal data only as a whole.
-const PERSONAL_COLUMNS: [&str; 5] = ["address", "address1", "dob", "ssn", "zip"];
+const PERSONAL_COLUMN_NAMES: [&str; 5] = ["address", "address1", "dob", "ssn", "zip"];
 /// Suffixes of table names that indicate personal data.
-const PERSONAL_TABLES: [&str; 7] = [
+const PERSONAL_TABLE_SUFFIXES: [&str; 7] = [
     "address",
     "addresses",
     "contact",
@@ -51,7 +51,7 @@ const PERSONAL_TABLES: [&str; 7] = [
 ];
 
 /// Column names by table ID.
-pub type TableColumns = BTreeMap<u32, Vec<String>>;
+pub type ColumnsByTable = BTreeMap<u32, Vec<String>>;
 
 /// Returns the tables whose columns [`findings`] needs: parents of the data subject's rows that no
 /// rule erases from.
@@ -76,7 +76,7 @@ fn erased_tables(graph: &RuleGraph<'_>) -> BTreeSet<u32> {
 
 /// Returns the omissions, at most one for each object, followed by advice on cascades.
 #[must_use]
-pub fn findings(graph: &RuleGraph<'_>, columns: &TableColumns) -> Vec<Finding> {
+pub fn findings(graph: &RuleGraph<'_>, columns: &ColumnsByTable) -> Vec<Finding> {
     let erased = erased_tables(graph);
     let children = erased.iter().flat_map(|table| graph.incoming(*table));
     let parents = erased.iter().flat_map(|table| graph.outgoing(*table));
@@ -94,7 +94,7 @@ pub fn findings(graph: &RuleGraph<'_>, columns: &TableColumns) -> Vec<Finding> {
         })
     });
     let references =
-        (0..graph.rules.len()).filter_map(|at| ambiguous_reference(graph, at, &erased));
+        (0..graph.rules.len()).filter_map(|index| ambiguous_reference(graph, index, &erased));
     let mut objects = BTreeSet::new();
     let omissions = children
         .chain(parents)
@@ -109,7 +109,7 @@ pub fn findings(graph: &RuleGraph<'_>, columns: &TableColumns) -> Vec<Finding> {
 /// Returns omissions for the uncovered foreign keys that make the database reject a deletion. Only
 /// MySQL needs this function, because the PostgreSQL coverage scan reports these keys itself.
 #[must_use]
-pub fn restricting_keys(graph: &RuleGraph<'_>) -> Vec<Finding> {
+pub fn restricting_key_findings(graph: &RuleGraph<'_>) -> Vec<Finding> {
     let deleting = graph.rules.iter().filter(|listed| {
         listed.rule.clear_columns.is_empty() && listed.rule.referenced_by.is_empty()
     });
@@ -117,18 +117,18 @@ pub fn restricting_keys(graph: &RuleGraph<'_>) -> Vec<Finding> {
     let deleted: BTreeSet<u32> = deleting.map(|l| l.table).chain(cascading).collect();
     let keys = deleted.iter().flat_map(|table| graph.incoming(*table));
     let keys = keys.filter(|key| {
-        key.key.on_delete == OnDelete::Restrict
+        key.constraint.on_delete == OnDelete::Restrict
             && !graph.has_own_rows(key.child)
             && !graph.is_covered(key)
     });
     let findings = keys.map(|key| {
-        let (child, parent) = (graph.name(key.child), graph.name(key.parent));
+        let (child, parent) = (graph.table_name(key.child), graph.table_name(key.parent));
         let columns = key.columns.join(", ");
         let detail = format!(
             "an erasure from {parent} fails while rows of {child} refer to the data subject's row by {columns}: {}",
             follow_remedy(graph, key)
         );
-        omission((object(graph, key), detail))
+        omission((omission_name(graph, key), detail))
     });
     findings.collect()
 }
@@ -140,7 +140,7 @@ fn omission((object, detail): (String, String)) -> Finding {
 }
 
 /// Formats the columns of a key as a `follow` or `referencedBy` map that names `table`.
-fn as_map(key: &ForeignKey<'_>, table: &str) -> String {
+fn format_key_map(key: &ForeignKey<'_>, table: &str) -> String {
     let entries = key
         .columns
         .iter()
@@ -151,16 +151,16 @@ fn as_map(key: &ForeignKey<'_>, table: &str) -> String {
 fn follow_remedy(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> String {
     format!(
         "add a rule for {} with follow: {}. If the rows belong to other data subjects, also set clearColumns: [{}]",
-        graph.name(key.child),
-        as_map(key, graph.name(key.parent)),
+        graph.table_name(key.child),
+        format_key_map(key, graph.table_name(key.parent)),
         columns_to_clear(key.columns, key.referenced)
     )
 }
 
 /// Returns the name under which users accept the omission of a foreign key: the table's name, or
 /// `table.column` if a rule lists the table.
-fn object(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> String {
-    let child = graph.name(key.child);
+fn omission_name(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> String {
+    let child = graph.table_name(key.child);
     match graph.rules_of(key.child).next() {
         Some(_) => format!("{child}.{}", key.columns.join(",")),
         None => child.to_owned(),
@@ -172,7 +172,7 @@ fn object(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> String {
 /// row.
 fn erasure_unlinks(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> bool {
     let mut rules = graph.own_rules_of(key.parent).peekable();
-    let unlinks_on_delete = key.key.on_delete == OnDelete::Unlink;
+    let unlinks_on_delete = key.constraint.on_delete == OnDelete::Unlink;
     if rules.peek().is_none() {
         return unlinks_on_delete;
     }
@@ -183,7 +183,7 @@ fn erasure_unlinks(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> bool {
 }
 
 fn uncovered_child(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> Option<(String, String)> {
-    let (child, parent) = (graph.name(key.child), graph.name(key.parent));
+    let (child, parent) = (graph.table_name(key.child), graph.table_name(key.parent));
     let columns = key.columns.join(", ");
     if graph.is_shared_parent(key.parent) {
         let detail = format!(
@@ -191,54 +191,54 @@ fn uncovered_child(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> Option<(Strin
              even a row of the same data subject. Add a rule for {child}, or accept this omission if the rows of {child} belong to other \
              data subjects"
         );
-        return (!graph.has_own_rows(key.child)).then(|| (object(graph, key), detail));
+        return (!graph.has_own_rows(key.child)).then(|| (omission_name(graph, key), detail));
     }
     let mut rules = graph.own_rules_of(key.parent);
     let anonymized = rules.any(|(_, rule)| !rule.clear_columns.is_empty());
     // Otherwise the database deletes the rows too, or rejects the erasure.
-    let rows_stay = anonymized || key.key.on_delete == OnDelete::Unlink;
+    let rows_remain = anonymized || key.constraint.on_delete == OnDelete::Unlink;
     // If both tables hold the subject's own rows, such as an order and its address, each table's
     // rules decide what is erased.
-    let decided = graph.has_own_rows(key.child) && !graph.identifies_subjects(key.parent);
-    if !rows_stay || decided || graph.is_covered(key) {
+    let has_own_rules = graph.has_own_rows(key.child) && !graph.identifies_subjects(key.parent);
+    if !rows_remain || has_own_rules || graph.is_covered(key) {
         return None;
     }
-    let fate = if anonymized { "anonymized" } else { "deleted" };
+    let outcome = if anonymized { "anonymized" } else { "deleted" };
     let detail = format!(
-        "rows of {child} refer to {parent} by {columns}, and are not erased when the data subject's row in {parent} is {fate}: {}",
+        "rows of {child} refer to {parent} by {columns}, and are not erased when the data subject's row in {parent} is {outcome}: {}",
         follow_remedy(graph, key)
     );
-    Some((object(graph, key), detail))
+    Some((omission_name(graph, key), detail))
 }
 
 fn uncovered_parent(
     graph: &RuleGraph<'_>,
     key: &ForeignKey<'_>,
     erased: &BTreeSet<u32>,
-    columns: &TableColumns,
+    columns: &ColumnsByTable,
 ) -> Option<(String, String)> {
-    let (child, parent) = (graph.name(key.child), graph.name(key.parent));
+    let (child, parent) = (graph.table_name(key.child), graph.table_name(key.parent));
     let reference = format!("{child} refers to {parent} by {}", key.columns.join(", "));
-    let list_child = if graph.has_own_rows(key.child) {
+    let child_hint = if graph.has_own_rows(key.child) {
         String::new()
     } else {
         format!(". In that case, also add a rule for {child}")
     };
     let remedy = format!(
-        "if the referenced rows belong to the data subject, add a rule for {parent} with referencedBy: {}{list_child}",
-        as_map(key, child)
+        "if the referenced rows belong to the data subject, add a rule for {parent} with referencedBy: {}{child_hint}",
+        format_key_map(key, child)
     );
     if graph.is_shared_parent(key.parent) {
         let mut rules = graph.rules_of(key.parent);
         let covered =
             graph.is_covered(key) || rules.any(|(_, rule)| graph.is_referenced_by(rule, key));
         let detail = format!("{reference}, and no rule covers that foreign key: {remedy}");
-        return (!covered).then(|| (object(graph, key), detail));
+        return (!covered).then(|| (omission_name(graph, key), detail));
     }
     if erased.contains(&key.parent) {
         return None;
     }
-    let indication = personal_data(parent, columns.get(&key.parent).map_or(&[], Vec::as_slice))?;
+    let indication = personal_data_indicator(parent, columns.get(&key.parent).map_or(&[], Vec::as_slice))?;
     let detail = format!(
         "{reference}. No rule covers {parent}, although {indication} suggests personal data: {remedy}"
     );
@@ -253,28 +253,28 @@ fn ambiguous_reference(
     index: usize,
     erased: &BTreeSet<u32>,
 ) -> Option<(String, String)> {
-    let &Listed { rule, table } = graph.rules.get(index)?;
+    let &TableRule { rule, table } = graph.rules.get(index)?;
     if rule.columns.is_empty() || !graph.clears_reference(index) {
         return None;
     }
-    let names_owner = |(_, other): (usize, &TableErasure)| {
+    let finds_owner = |(_, other): (usize, &TableErasure)| {
         let mut identifiers = rule
             .clear_columns
             .iter()
             .filter_map(|c| rule.columns.get(c));
         let mut keys = graph.outgoing(table).iter();
-        identifiers.any(|name| other.columns.values().any(|theirs| theirs == name))
+        identifiers.any(|name| other.columns.values().any(|other_name| other_name == name))
             || keys.any(|key| {
                 key.parent != table
-                    && graph.matches_by(other, key)
+                    && graph.covers_key(other, key)
                     && graph.leads_to_subjects(key.parent)
             })
     };
     let only_cascades = erased.contains(&table) && !graph.has_own_rows(table);
-    if only_cascades || graph.own_rules_of(table).any(names_owner) {
+    if only_cascades || graph.own_rules_of(table).any(finds_owner) {
         return None;
     }
-    let (name, columns) = (graph.name(table), rule.clear_columns.join(","));
+    let (name, columns) = (graph.table_name(table), rule.clear_columns.join(","));
     let detail = format!(
         "a rule for {name} clears only {columns}, so Domicile assumes that the matched rows belong to other data subjects. Rules with \
          `follow` skip these rows, and exports omit their other columns. If they are the data subject's own rows, add a personal data \
@@ -284,18 +284,18 @@ fn ambiguous_reference(
 }
 
 /// Describes why a table appears to hold personal data. Returns `None` if it does not.
-fn personal_data(table: &str, columns: &[String]) -> Option<String> {
-    let personal = |column: &&String| {
-        let name = plain(column);
-        PERSONAL_COLUMNS.contains(&name.as_str())
-            || (!name.ends_with("id") && PERSONAL_PARTS.iter().any(|part| name.contains(part)))
+fn personal_data_indicator(table: &str, columns: &[String]) -> Option<String> {
+    let is_personal = |column: &&String| {
+        let name = normalize_name(column);
+        PERSONAL_COLUMN_NAMES.contains(&name.as_str())
+            || (!name.ends_with("id") && PERSONAL_COLUMN_SUBSTRINGS.iter().any(|part| name.contains(part)))
     };
-    if let Some(column) = columns.iter().find(personal) {
+    if let Some(column) = columns.iter().find(is_personal) {
         return Some(format!("its column {column}"));
     }
-    let name = plain(&table_name::split(table).1);
-    let named = PERSONAL_TABLES.iter().any(|ending| name.ends_with(ending));
-    named.then(|| "its name".to_owned())
+    let name = normalize_name(&table_name::split(table).1);
+    let has_personal_name = PERSONAL_TABLE_SUFFIXES.iter().any(|suffix| name.ends_with(suffix));
+    has_personal_name.then(|| "its name".to_owned())
 }
 
 /// Returns advice on rows of other data subjects that an erasure deletes, and on cascading tables
@@ -306,32 +306,32 @@ fn cascade_advice(graph: &RuleGraph<'_>) -> Vec<String> {
         .iter()
         .map(|k| (k.child, k.columns, k.parent))
         .collect();
-    let keys = graph.foreign_keys().map(|key| Reference {
+    let keys = graph.foreign_keys().map(|key| ForeignKeyEdge {
         child: key.child,
-        child_name: graph.name(key.child),
+        child_name: graph.table_name(key.child),
         columns: key.columns,
         parent: key.parent,
-        parent_name: graph.name(key.parent),
+        parent_name: graph.table_name(key.parent),
         cascades: cascading.contains(&(key.child, key.columns, key.parent)),
     });
-    let keys: Vec<Reference<'_>> = keys.collect();
-    let along = Along {
+    let keys: Vec<ForeignKeyEdge<'_>> = keys.collect();
+    let check = CascadeCheck {
         keys: &keys,
         rules: |table| graph.rules_of(table).map(|(_, rule)| rule),
     };
-    let mut advice = along.findings();
+    let mut advice = check.warnings();
     let into_subjects = cascades
         .iter()
         .filter(|key| graph.identifies_subjects(key.child));
     advice.extend(into_subjects.map(|key| {
-        let (child, parent, columns) = (graph.name(key.child), graph.name(key.parent), key.columns.join(", "));
+        let (child, parent, columns) = (graph.table_name(key.child), graph.table_name(key.parent), key.columns.join(", "));
         format!(
             "deleting a row of {parent} cascades to the rows of {child} that refer to it by {columns}, which may belong to other data \
              subjects: to keep them, add a rule for {child} with follow: {} and clearColumns: [{}]",
-            as_map(key, parent), columns_to_clear(key.columns, key.referenced)
+            format_key_map(key, parent), columns_to_clear(key.columns, key.referenced)
         )
     }));
-    let unreadable = cascade_export::plan(graph).unreadable.into_iter();
+    let unreadable = cascade_export::plan_cascade_export(graph).unreadable.into_iter();
     advice.extend(unreadable.map(|table| {
         format!(
             "exports omit {table}, although an erasure deletes its rows through ON DELETE CASCADE. Grant the worker SELECT on {table} \

@@ -11,31 +11,31 @@ use domicile_api::rights_targets::files;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Reads the target's URL, and its CA bundle if it has one.
-pub fn url_and_authority(folder: &Path) -> Result<(String, Option<Vec<u8>>), TargetError> {
-    Ok((secret(folder, files::URL)?, authority(folder)?))
+pub fn read_url_and_ca(dir: &Path) -> Result<(String, Option<Vec<u8>>), TargetError> {
+    Ok((read_secret(dir, files::URL)?, read_ca_bundle(dir)?))
 }
 
 /// Reads a required credential.
-pub fn secret(folder: &Path, file: &str) -> Result<String, TargetError> {
-    std::fs::read_to_string(folder.join(file)).map_err(|e| unreadable(folder, file, &e))
+pub fn read_secret(dir: &Path, file: &str) -> Result<String, TargetError> {
+    std::fs::read_to_string(dir.join(file)).map_err(|e| read_error(dir, file, &e))
 }
 
 /// Reads the target's CA bundle, in PEM format. `None` means that the public root CAs apply.
-pub fn authority(folder: &Path) -> Result<Option<Vec<u8>>, TargetError> {
-    match std::fs::read(folder.join(files::CA)) {
+pub fn read_ca_bundle(dir: &Path) -> Result<Option<Vec<u8>>, TargetError> {
+    match std::fs::read(dir.join(files::CA)) {
         Ok(ca) => Ok(Some(ca)),
         Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
-        Err(e) => Err(unreadable(folder, files::CA, &e)),
+        Err(e) => Err(read_error(dir, files::CA, &e)),
     }
 }
 
-fn unreadable(folder: &Path, file: &str, error: &std::io::Error) -> TargetError {
+fn read_error(dir: &Path, file: &str, error: &std::io::Error) -> TargetError {
     let hint = if error.kind() == ErrorKind::NotFound {
         "; check that the Secret that the target references exists and contains this key"
     } else {
         ""
     };
-    let path = folder.join(file);
+    let path = dir.join(file);
     TargetError::new(
         FailureReason::Credentials,
         format!(

@@ -15,7 +15,7 @@ use domicile_ledger::failure::TargetError;
 pub trait ExportWriter: Send {
     /// Writes one record, such as a table row or an indexed document. `collection` is the target's
     /// own name for the table or index.
-    fn record<'a>(
+    fn write_record<'a>(
         &'a mut self,
         collection: &'a str,
         record: &'a Value,
@@ -23,22 +23,22 @@ pub trait ExportWriter: Send {
 
     /// Starts a file, under the name that it has in the target. Its content follows in calls to
     /// [`ExportWriter::write_bytes`], until another method is called.
-    fn file<'a>(&'a mut self, name: &'a str) -> BoxFuture<'a, Result<(), TargetError>>;
+    fn start_file<'a>(&'a mut self, name: &'a str) -> BoxFuture<'a, Result<(), TargetError>>;
 
     /// Starts a file that holds a large value of the next record of `collection`. `field` is the
     /// value's path in that record, without array indexes. Connectors must use this instead of
     /// [`ExportWriter::start_file`], so that `withhold` applies to the value.
-    fn value_file<'a>(
+    fn start_value_file<'a>(
         &'a mut self,
         _collection: &'a str,
         _field: &'a [&'a str],
         name: &'a str,
     ) -> BoxFuture<'a, Result<(), TargetError>> {
-        self.file(name)
+        self.start_file(name)
     }
 
     /// Appends to the most recently started file.
-    fn bytes<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), TargetError>>;
+    fn write_bytes<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), TargetError>>;
 }
 
 /// A table in the catalog of a SQL target.

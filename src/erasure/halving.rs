@@ -6,55 +6,55 @@
 
 use std::time::{Duration, Instant};
 
-use crate::connector::{Answer, Limits, Subject, unanswered};
-use crate::needs::{bounded, check_requirements, given_values};
+use crate::connector::{SubjectResults, ConnectorLimits, Subject, missing_result_error};
+use crate::needs::{check_combination_limit, check_requirements, optional_values};
 use domicile_api::rights_targets::IdentifierRequirements;
 use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::Evidence;
 
 /// A data subject in a batch.
 #[derive(Clone, Copy)]
-pub struct Person<'a> {
+pub struct BatchItem<'a> {
     /// The subject's position in the connector's input.
-    pub place: usize,
+    pub index: usize,
     pub subject: Subject<'a>,
 }
 
 /// A failed database operation, with its scope and its effect on the connection.
 #[derive(Clone, Debug)]
-pub struct Fault {
+pub struct ConnectorError {
     /// The error that is reported for the affected subjects.
     pub failure: TargetError,
     /// Whether every subject would fail in the same way, so that bisecting the batch is pointless.
-    pub whole: bool,
+    pub affects_all: bool,
     /// Whether the connection must be discarded.
-    pub broken: bool,
+    pub connection_broken: bool,
 }
 
-impl Fault {
+impl ConnectorError {
     /// Creates an error that affects every subject and leaves the connection usable.
     #[must_use]
-    pub fn whole(failure: TargetError) -> Self {
+    pub fn for_batch(failure: TargetError) -> Self {
         Self {
             failure,
-            whole: true,
-            broken: false,
+            affects_all: true,
+            connection_broken: false,
         }
     }
 
     /// Creates an error that a single subject may have caused.
     #[must_use]
-    pub fn of_one(failure: TargetError) -> Self {
+    pub fn for_subject(failure: TargetError) -> Self {
         Self {
             failure,
-            whole: false,
-            broken: false,
+            affects_all: false,
+            connection_broken: false,
         }
     }
 
     /// Marks the error as one after which the erasure may have been applied.
     #[must_use]
-    pub fn perhaps_done(self) -> Self {
+    pub fn mark_maybe_applied(self) -> Self {
         Self {
             failure: self.failure.mark_maybe_applied(),
             ..self
@@ -63,93 +63,93 @@ impl Fault {
 }
 
 /// One slot for each data subject, which is `None` until the subject's result is known.
-pub type Answers<T> = Vec<Option<Result<T, TargetError>>>;
+pub type PendingResults<T> = Vec<Option<Result<T, TargetError>>>;
 
 /// Validates the identifiers of each subject. Returns the subjects to process, and results that
 /// already hold an error for each subject with a missing or empty identifier or too many values.
 /// `rule_identifiers` lists the identifier names of each rule.
-pub fn sort_out<'a, T>(
+pub fn validate_subjects<'a, T>(
     subjects: &'a [Subject<'a>],
     requirements: &IdentifierRequirements,
-    needs: &[Vec<String>],
-) -> (Vec<Person<'a>>, Answers<T>) {
-    let mut people = Vec::with_capacity(subjects.len());
-    let mut answers = Vec::with_capacity(subjects.len());
-    for (place, subject) in subjects.iter().enumerate() {
+    rule_identifiers: &[Vec<String>],
+) -> (Vec<BatchItem<'a>>, PendingResults<T>) {
+    let mut items = Vec::with_capacity(subjects.len());
+    let mut results = Vec::with_capacity(subjects.len());
+    for (index, subject) in subjects.iter().enumerate() {
         let identifiers = subject.identifiers;
-        let mut names = needs.iter().flatten();
-        let lacking = names.find_map(|name| given_values(identifiers, name).err());
-        let lacking = lacking.or_else(|| check_requirements(identifiers, requirements).err());
-        let lacking = lacking.or_else(|| needs.iter().find_map(|n| bounded(identifiers, n).err()));
-        if lacking.is_none() {
-            people.push(Person {
-                place,
+        let mut names = rule_identifiers.iter().flatten();
+        let error = names.find_map(|name| optional_values(identifiers, name).err());
+        let error = error.or_else(|| check_requirements(identifiers, requirements).err());
+        let error = error.or_else(|| rule_identifiers.iter().find_map(|n| check_combination_limit(identifiers, n).err()));
+        if error.is_none() {
+            items.push(BatchItem {
+                index,
                 subject: *subject,
             });
         }
-        answers.push(lacking.map(Err));
+        results.push(error.map(Err));
     }
-    (people, answers)
+    (items, results)
 }
 
 /// Completes the results. A subject without a result gets an error, and so never counts as erased.
-pub fn finished<T>(answers: Answers<T>) -> Answer<T> {
-    let answers = answers.into_iter();
-    let answers = answers.map(|answer| answer.unwrap_or_else(|| Err(unanswered())));
-    answers.collect()
+pub fn finalize_results<T>(results: PendingResults<T>) -> SubjectResults<T> {
+    let results = results.into_iter();
+    let results = results.map(|result| result.unwrap_or_else(|| Err(missing_result_error())));
+    results.collect()
 }
 
 /// Schedules the batches of one erasure, and collects the result for each data subject.
-pub struct Halving<'p> {
-    answers: Answers<Evidence>,
+pub struct BatchBisection<'p> {
+    results: PendingResults<Evidence>,
     /// A stack of pending batches, each with a flag that is set if it is half of a failed batch.
-    batches: Vec<(&'p [Person<'p>], bool)>,
-    limits: Limits,
-    begun: Instant,
-    done_any: bool,
+    batches: Vec<(&'p [BatchItem<'p>], bool)>,
+    limits: ConnectorLimits,
+    started_at: Instant,
+    any_succeeded: bool,
     /// The error of the last batch that was split.
-    last: Option<TargetError>,
+    last_failure: Option<TargetError>,
     /// The error that affects all subjects. Once it is set, no further batch is attempted.
-    end: Option<TargetError>,
+    fatal_failure: Option<TargetError>,
 }
 
-impl<'p> Halving<'p> {
+impl<'p> BatchBisection<'p> {
     /// Splits `items` into batches of at most `batch_size`.
     #[must_use]
     pub fn new(
-        people: &'p [Person<'p>],
-        answers: Answers<Evidence>,
-        at_once: usize,
-        limits: &Limits,
+        items: &'p [BatchItem<'p>],
+        results: PendingResults<Evidence>,
+        batch_size: usize,
+        limits: &ConnectorLimits,
     ) -> Self {
         Self {
-            answers,
-            batches: people.chunks(at_once).map(|b| (b, false)).rev().collect(),
+            results,
+            batches: items.chunks(batch_size).map(|b| (b, false)).rev().collect(),
             limits: *limits,
-            begun: Instant::now(),
-            done_any: false,
-            last: None,
-            end: None,
+            started_at: Instant::now(),
+            any_succeeded: false,
+            last_failure: None,
+            fatal_failure: None,
         }
     }
 
     /// Returns the next batch and its lock timeout. The halves of a failed batch get a shorter
     /// timeout, because each half would otherwise wait the full time for a locked table.
-    pub fn next_batch(&mut self) -> Option<(&'p [Person<'p>], Duration)> {
-        while let Some((batch, halved)) = self.batches.pop() {
+    pub fn next_batch(&mut self) -> Option<(&'p [BatchItem<'p>], Duration)> {
+        while let Some((batch, is_half)) = self.batches.pop() {
             // When the time budget runs out, the remaining halves fail and are left for the next
             // attempt.
-            let late = self.begun.elapsed() > self.limits.halving;
-            let given_up = self
-                .end
+            let out_of_time = self.started_at.elapsed() > self.limits.bisection;
+            let skip_error = self
+                .fatal_failure
                 .clone()
-                .or_else(|| self.last.clone().filter(|_| halved && late));
-            if let Some(failure) = given_up {
-                self.fill(batch, &failure);
+                .or_else(|| self.last_failure.clone().filter(|_| is_half && out_of_time));
+            if let Some(failure) = skip_error {
+                self.fail_items(batch, &failure);
                 continue;
             }
-            let lock = self.limits.lock;
-            return Some((batch, if halved { lock / 8 } else { lock }));
+            let lock_timeout = self.limits.lock;
+            return Some((batch, if is_half { lock_timeout / 8 } else { lock_timeout }));
         }
         None
     }
@@ -158,28 +158,28 @@ impl<'p> Halving<'p> {
     /// failure.
     ///
     /// Returns an error if the failure affects all subjects and no batch has succeeded yet.
-    pub fn ended(
+    pub fn record_result(
         &mut self,
-        batch: &'p [Person<'p>],
-        erased: Result<Vec<Evidence>, Fault>,
+        batch: &'p [BatchItem<'p>],
+        batch_result: Result<Vec<Evidence>, ConnectorError>,
     ) -> Result<(), TargetError> {
-        match erased {
+        match batch_result {
             Ok(evidence) => {
-                self.done_any = true;
-                for (person, evidence) in batch.iter().zip(evidence) {
-                    if let Some(answer) = self.answers.get_mut(person.place) {
-                        *answer = Some(Ok(evidence));
+                self.any_succeeded = true;
+                for (item, evidence) in batch.iter().zip(evidence) {
+                    if let Some(result) = self.results.get_mut(item.index) {
+                        *result = Some(Ok(evidence));
                     }
                 }
             }
-            Err(fault) if fault.whole && !self.done_any => return Err(fault.failure),
-            Err(fault) if fault.whole => {
-                self.fill(batch, &fault.failure);
-                self.end = Some(fault.failure);
+            Err(error) if error.affects_all && !self.any_succeeded => return Err(error.failure),
+            Err(error) if error.affects_all => {
+                self.fail_items(batch, &error.failure);
+                self.fatal_failure = Some(error.failure);
             }
-            Err(fault) if batch.len() < 2 => self.fill(batch, &fault.failure),
-            Err(fault) => {
-                self.last = Some(fault.failure);
+            Err(error) if batch.len() < 2 => self.fail_items(batch, &error.failure),
+            Err(error) => {
+                self.last_failure = Some(error.failure);
                 let (first, second) = batch.split_at(batch.len() / 2);
                 self.batches.push((second, true));
                 self.batches.push((first, true));
@@ -190,14 +190,14 @@ impl<'p> Halving<'p> {
 
     /// Returns one result for each data subject.
     #[must_use]
-    pub fn answers(self) -> Answer<Evidence> {
-        finished(self.answers)
+    pub fn into_results(self) -> SubjectResults<Evidence> {
+        finalize_results(self.results)
     }
 
-    fn fill(&mut self, people: &[Person<'_>], failure: &TargetError) {
-        for person in people {
-            if let Some(answer) = self.answers.get_mut(person.place) {
-                *answer = Some(Err(failure.clone()));
+    fn fail_items(&mut self, items: &[BatchItem<'_>], failure: &TargetError) {
+        for item in items {
+            if let Some(result) = self.results.get_mut(item.index) {
+                *result = Some(Err(failure.clone()));
             }
         }
     }
@@ -210,33 +210,33 @@ mod tests {
     use domicile_ledger::model::Identifiers;
 
     #[test]
-    fn who_is_forgotten_wasnt_erased() {
-        let answers: Answer<()> = finished(vec![Some(Ok(())), None]);
-        assert!(answers[0].is_ok() && answers[1].is_err());
+    fn subject_without_result_gets_an_error() {
+        let results: SubjectResults<()> = finalize_results(vec![Some(Ok(())), None]);
+        assert!(results[0].is_ok() && results[1].is_err());
     }
 
     #[test]
-    fn whoever_makes_a_batch_fail_fails_alone() {
+    fn bisection_isolates_the_failing_subject() {
         let identifiers = Identifiers::default();
         let subject = Subject {
             identifiers: &identifiers,
         };
-        let people: Vec<Person<'_>> = (0..9).map(|place| Person { place, subject }).collect();
-        let mut halving = Halving::new(&people, vec![None; 9], 6, &Limits::default());
-        let mut asked = 0;
-        while let Some((batch, _)) = halving.next_batch() {
-            asked += 1;
-            let poisoned = batch.iter().any(|person| person.place == 3);
-            let refused = Fault::of_one(TargetError::new(FailureReason::Refused, "no"));
-            let erased = if poisoned {
-                Err(refused)
+        let items: Vec<BatchItem<'_>> = (0..9).map(|index| BatchItem { index, subject }).collect();
+        let mut bisection = BatchBisection::new(&items, vec![None; 9], 6, &ConnectorLimits::default());
+        let mut attempts = 0;
+        while let Some((batch, _)) = bisection.next_batch() {
+            attempts += 1;
+            let poisoned = batch.iter().any(|item| item.index == 3);
+            let error = ConnectorError::for_subject(TargetError::new(FailureReason::Refused, "no"));
+            let result = if poisoned {
+                Err(error)
             } else {
                 Ok(vec![Evidence::default(); batch.len()])
             };
-            halving.ended(batch, erased).unwrap();
+            bisection.record_result(batch, result).unwrap();
         }
-        let failed: Vec<bool> = halving.answers().iter().map(Result::is_err).collect();
+        let failed: Vec<bool> = bisection.into_results().iter().map(Result::is_err).collect();
         assert_eq!(failed.iter().filter(|failed| **failed).count(), 1);
-        assert!(failed[3] && asked < 9);
+        assert!(failed[3] && attempts < 9);
     }
 }

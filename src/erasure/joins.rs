@@ -10,12 +10,12 @@ mod shared_rows;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::shared_rows::Referrer;
-use crate::rule_graph::{ForeignKey, Listed, RuleGraph, clears_only_matched_columns};
+use crate::rule_graph::{ForeignKey, TableRule, RuleGraph, clears_only_matched_columns};
 use domicile_api::rights_targets::TableErasure;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// The evidence key for the tables in which an erasure kept rows that other data subjects share.
-pub const SHARED_ROWS_KEPT: &str = "sharedRowsKeptIn";
+pub const SHARED_ROWS_KEPT_KEY: &str = "sharedRowsKeptIn";
 
 /// A join from a rule's table to the data subject's rows of another table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub struct Join {
     /// subject.
     pub rules: Vec<usize>,
     /// Pairs of a column in the rule's table and a column in the other table. All pairs must match.
-    pub links: Vec<(String, String)>,
+    pub column_pairs: Vec<(String, String)>,
 }
 
 /// How a rule relates to other tables.
@@ -42,7 +42,7 @@ pub struct RuleJoins {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Exclusions {
     /// The columns of foreign keys that must be NULL.
-    pub unset_keys: Vec<Vec<String>>,
+    pub null_keys: Vec<Vec<String>>,
     /// Incoming foreign keys. A row is skipped if any row other than the data subject's own refers
     /// to it by one of these.
     pub referrers: Vec<Referrer>,
@@ -54,14 +54,14 @@ pub struct JoinError {
     /// The problem and its remedy.
     pub message: String,
     /// Indexes of the rules that contradict the keys. Empty if the error has another cause.
-    pub contradicting: Vec<usize>,
+    pub contradicting_rules: Vec<usize>,
 }
 
 impl JoinError {
     fn new(message: String) -> Self {
         Self {
             message,
-            contradicting: Vec::new(),
+            contradicting_rules: Vec::new(),
         }
     }
 }
@@ -80,7 +80,7 @@ pub fn resolve(graph: &RuleGraph<'_>) -> Result<Vec<RuleJoins>, JoinError> {
     let mut resolved = Vec::with_capacity(graph.rules.len());
     for (index, listed) in graph.rules.iter().enumerate() {
         let mut joins = follow_joins(graph, index, listed)?;
-        joins.extend(shared_rows::joins(graph, index, listed)?);
+        joins.extend(shared_rows::referenced_by_joins(graph, index, listed)?);
         resolved.push(RuleJoins {
             joins,
             exclusions: Exclusions::default(),
@@ -88,7 +88,7 @@ pub fn resolve(graph: &RuleGraph<'_>) -> Result<Vec<RuleJoins>, JoinError> {
         });
     }
     contradictions::check_identifiers(graph)?;
-    refuse_cycles(graph, &resolved)?;
+    reject_cycles(graph, &resolved)?;
     shared_rows::add_exclusions(graph, &mut resolved)?;
     Ok(resolved)
 }
@@ -105,20 +105,20 @@ fn columns_by_table(map: &BTreeMap<String, String>) -> BTreeMap<&str, Vec<&Strin
 fn follow_joins(
     graph: &RuleGraph<'_>,
     index: usize,
-    own: &Listed<'_>,
+    listed: &TableRule<'_>,
 ) -> Result<Vec<Join>, JoinError> {
     let mut joins = Vec::new();
-    for (followed, columns) in columns_by_table(&own.rule.follow) {
-        let Some(table) = graph.table_named(followed) else {
+    for (followed, columns) in columns_by_table(&listed.rule.follow) {
+        let Some(table) = graph.table_by_name(followed) else {
             let column = columns.first().map_or("", |c| c.as_str());
             return Err(JoinError::new(format!(
                 "the rule that sets `follow` on {}.{column} names table {followed}, but the target has no rule for {followed}: add one",
-                own.rule.table
+                listed.rule.table
             )));
         };
         joins.push(Join {
             rules: source_rules(graph, index, table)?,
-            links: links(graph, index, own, followed, table, &columns)?,
+            column_pairs: resolve_column_pairs(graph, index, listed, followed, table, &columns)?,
         });
     }
     Ok(joins)
@@ -130,11 +130,11 @@ fn follow_joins(
 fn source_rules(graph: &RuleGraph<'_>, index: usize, table: u32) -> Result<Vec<usize>, JoinError> {
     // A rule that clears `reply_to` starts from the subject's messages, not from the replies that it finds itself.
     let usable =
-        |(at, rule): &(usize, &TableErasure)| *at != index || !clears_only_matched_columns(rule);
-    let own = graph.own_rules_of(table).filter(usable);
-    let own: Vec<usize> = own.map(|(at, _)| at).collect();
-    if !own.is_empty() {
-        return Ok(own);
+        |(rule_index, rule): &(usize, &TableErasure)| *rule_index != index || !clears_only_matched_columns(rule);
+    let own_rules = graph.own_rules_of(table).filter(usable);
+    let own_rules: Vec<usize> = own_rules.map(|(rule_index, _)| rule_index).collect();
+    if !own_rules.is_empty() {
+        return Ok(own_rules);
     }
     let references: Vec<_> = graph.rules_of(table).filter(usable).collect();
     if references.is_empty() {
@@ -148,9 +148,9 @@ fn source_rules(graph: &RuleGraph<'_>, index: usize, table: u32) -> Result<Vec<u
             .rules_of(table)
             .any(|(_, rule)| graph.uses_key(rule, key))
     });
-    if let Some((key, other)) = cleared.find_map(|key| Some((key, graph.rival_key(key)?))) {
+    if let Some((key, other)) = cleared.find_map(|key| Some((key, graph.alternative_key(key)?))) {
         let rule = graph.rules.get(index).map_or("", |l| l.rule.table.as_str());
-        let name = graph.name(table);
+        let name = graph.table_name(table);
         return Err(JoinError {
             message: format!(
                 "the rule for {rule} could match rows of other data subjects. It depends on rows of {name}, and Domicile cannot tell \
@@ -159,47 +159,47 @@ fn source_rules(graph: &RuleGraph<'_>, index: usize, table: u32) -> Result<Vec<u
                 key.columns.join(", "),
                 other.columns.join(", ")
             ),
-            contradicting: vec![index],
+            contradicting_rules: vec![index],
         });
     }
-    Ok(references.into_iter().map(|(at, _)| at).collect())
+    Ok(references.into_iter().map(|(rule_index, _)| rule_index).collect())
 }
 
 /// Returns the column pairs of a `follow`: those of the foreign key that has exactly these columns,
 /// or else the single column paired with the other table's primary key, provided that no key
 /// contradicts that.
-fn links(
+fn resolve_column_pairs(
     graph: &RuleGraph<'_>,
     index: usize,
-    own: &Listed<'_>,
+    listed: &TableRule<'_>,
     followed: &str,
-    to: u32,
+    followed_table: u32,
     columns: &[&String],
 ) -> Result<Vec<(String, String)>, JoinError> {
-    let named: BTreeSet<&String> = columns.iter().copied().collect();
-    let overlaps = |key: &&ForeignKey<'_>| key.columns.iter().any(|c| named.contains(c));
-    let keys: Vec<&ForeignKey<'_>> = graph.outgoing(own.table).iter().filter(overlaps).collect();
-    let to_followed = || keys.iter().filter(|key| key.parent == to);
-    let exact = to_followed().find(|key| key.columns.iter().collect::<BTreeSet<_>>() == named);
+    let follow_columns: BTreeSet<&String> = columns.iter().copied().collect();
+    let overlaps = |key: &&ForeignKey<'_>| key.columns.iter().any(|c| follow_columns.contains(c));
+    let keys: Vec<&ForeignKey<'_>> = graph.outgoing(listed.table).iter().filter(overlaps).collect();
+    let keys_to_followed = || keys.iter().filter(|key| key.parent == followed_table);
+    let exact = keys_to_followed().find(|key| key.columns.iter().collect::<BTreeSet<_>>() == follow_columns);
     if let Some(key) = exact {
         return Ok(key.pairs().map(|(a, b)| (a.clone(), b.clone())).collect());
     }
-    if let ([column], Some([id])) = (columns, graph.primary_key(to)) {
-        let link = vec![((*column).clone(), id.clone())];
-        if to_followed().any(|key| key.pairs().any(|pair| pair == (*column, id))) {
-            return Ok(link);
+    if let ([column], Some([id])) = (columns, graph.primary_key(followed_table)) {
+        let pairs = vec![((*column).clone(), id.clone())];
+        if keys_to_followed().any(|key| key.pairs().any(|pair| pair == (*column, id))) {
+            return Ok(pairs);
         }
         if keys.is_empty() {
             let checked =
-                contradictions::check_undeclared_join(graph, (own.table, column), (to, id));
-            return checked.map(|()| link).map_err(|message| JoinError {
+                contradictions::check_undeclared_join(graph, (listed.table, column), (followed_table, id));
+            return checked.map(|()| pairs).map_err(|message| JoinError {
                 message,
-                contradicting: vec![index],
+                contradicting_rules: vec![index],
             });
         }
     }
-    let (table, column) = (&own.rule.table, columns.first().map_or("", |c| c.as_str()));
-    let message = match (to_followed().next(), keys.first()) {
+    let (table, column) = (&listed.rule.table, columns.first().map_or("", |c| c.as_str()));
+    let message = match (keys_to_followed().next(), keys.first()) {
         (Some(key), _) => format!(
             "{table}.{column} is only part of the foreign key to {followed}, so the rule would match rows of other data subjects: list \
              all columns of the key ({}) in `follow`",
@@ -208,7 +208,7 @@ fn links(
         (None, Some(key)) => format!(
             "{table}.{column} refers to {}, not to {followed}, so the rule would match rows of other data subjects: set `follow` to the \
              referenced table",
-            graph.name(key.parent)
+            graph.table_name(key.parent)
         ),
         (None, None) => format!(
             "failed to determine which column of {followed} is referenced by {table}.{column}: declare a foreign key, or give {followed} \
@@ -217,7 +217,7 @@ fn links(
     };
     Err(JoinError {
         message,
-        contradicting: Vec::from_iter((!keys.is_empty()).then_some(index)),
+        contradicting_rules: Vec::from_iter((!keys.is_empty()).then_some(index)),
     })
 }
 
@@ -226,15 +226,15 @@ fn links(
 #[must_use]
 pub fn dependency_order<'r>(rules: impl IntoIterator<Item = &'r RuleJoins>) -> Vec<usize> {
     let rules: Vec<&RuleJoins> = rules.into_iter().collect();
-    let (mut order, mut known) = (Vec::new(), BTreeSet::new());
+    let (mut order, mut visited) = (Vec::new(), BTreeSet::new());
     loop {
-        let before = order.len();
+        let previous_len = order.len();
         for (index, rule) in rules.iter().enumerate() {
-            if rule.dependencies().all(|at| known.contains(&at)) && known.insert(index) {
+            if rule.dependencies().all(|rule_index| visited.contains(&rule_index)) && visited.insert(index) {
                 order.push(index);
             }
         }
-        if order.len() == before {
+        if order.len() == previous_len {
             return order;
         }
     }
@@ -250,7 +250,7 @@ impl RuleJoins {
 }
 
 /// Rejects rules that depend on each other in a cycle, because no identifier can find their rows.
-fn refuse_cycles(graph: &RuleGraph<'_>, resolved: &[RuleJoins]) -> Result<(), JoinError> {
+fn reject_cycles(graph: &RuleGraph<'_>, resolved: &[RuleJoins]) -> Result<(), JoinError> {
     let ordered: BTreeSet<usize> = dependency_order(resolved).into_iter().collect();
     let rules = graph.rules.iter().enumerate();
     let cycle = rules.filter(|(index, _)| !ordered.contains(index));

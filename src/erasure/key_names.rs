@@ -1,6 +1,6 @@
 //! Infers which table a key column or an identifier refers to, from its name.
 
-use crate::kinds::plain;
+use crate::kinds::normalize_name;
 use domicile_api::table_name;
 
 /// Name suffixes of surrogate keys.
@@ -8,15 +8,15 @@ const KEY_SUFFIXES: [&str; 8] = ["uuid", "guid", "id", "pk", "key", "number", "n
 
 /// Returns the entity that a key is named after: `customer` for `customer_id`, and an empty string
 /// for `id`. Returns `None` if the name is not that of a surrogate key.
-pub fn entity(name: &str) -> Option<String> {
-    let name = plain(name);
-    let entity = KEY_SUFFIXES.iter().find_map(|end| name.strip_suffix(end));
+pub fn entity_name(name: &str) -> Option<String> {
+    let name = normalize_name(name);
+    let entity = KEY_SUFFIXES.iter().find_map(|suffix| name.strip_suffix(suffix));
     entity.map(str::to_owned)
 }
 
 /// Returns whether a key is named after no entity, as `id` is.
 pub fn is_generic(name: &str) -> bool {
-    entity(name).is_some_and(|entity| entity.is_empty())
+    entity_name(name).is_some_and(|entity| entity.is_empty())
 }
 
 /// How closely a column or identifier is named after a table, in ascending order.
@@ -32,11 +32,11 @@ pub enum NameMatch {
 
 /// Compares the name of a column or identifier with the name of a table.
 pub fn match_name(name: &str, table: &str) -> NameMatch {
-    let entity = entity(name).unwrap_or_else(|| plain(name));
+    let entity = entity_name(name).unwrap_or_else(|| normalize_name(name));
     if entity.is_empty() {
         return NameMatch::Unrelated;
     }
-    let table = plain(&table_name::split(table).1);
+    let table = normalize_name(&table_name::split(table).1);
     let irregular = entity.strip_suffix('y').map(|stem| format!("{stem}ies"));
     let forms = ["", "s", "es"].map(|plural| format!("{entity}{plural}"));
     let forms = forms.into_iter().chain(irregular);
@@ -62,7 +62,7 @@ pub fn is_variant_of(table: &str, original: &str) -> bool {
 
 /// Returns whether a column that refers to the data subjects' table is named like the owner of its
 /// row: `user_id` for `users`, `author` or `owner_id`.
-pub fn names_owner(column: &str, subjects: &str) -> bool {
-    let role = entity(column).unwrap_or_else(|| plain(column));
-    ["author", "owner"].contains(&role.as_str()) || is_named_after(column, subjects)
+pub fn is_owner_column(column: &str, subject_table: &str) -> bool {
+    let role = entity_name(column).unwrap_or_else(|| normalize_name(column));
+    ["author", "owner"].contains(&role.as_str()) || is_named_after(column, subject_table)
 }

@@ -8,11 +8,11 @@ use crate::legacy_text;
 use domicile_ledger::model::{Finding, Severity};
 
 /// Name suffixes of ID columns.
-const NUMBERS: [&str; 4] = ["uuid", "id", "pk", "key"];
+const ID_SUFFIXES: [&str; 4] = ["uuid", "id", "pk", "key"];
 /// Name suffixes of discriminator columns, which hold the entity type.
-const KINDS: [&str; 6] = ["type", "typeid", "kind", "class", "table", "model"];
+const DISCRIMINATOR_SUFFIXES: [&str; 6] = ["type", "typeid", "kind", "class", "table", "model"];
 /// Prefixes of ID columns that name no particular entity type.
-const ANYTHING: [&str; 8] = [
+const GENERIC_ENTITIES: [&str; 8] = [
     "entity",
     "item",
     "object",
@@ -24,44 +24,44 @@ const ANYTHING: [&str; 8] = [
 ];
 /// Discriminator columns that accompany a generic ID column without repeating its prefix, as in
 /// Django and in audit tables.
-const KINDS_OF_ANYTHING: [&str; 4] = ["contenttype", "contenttypeid", "tablename", "modelname"];
+const GENERIC_DISCRIMINATORS: [&str; 4] = ["contenttype", "contenttypeid", "tablename", "modelname"];
 
 /// Lowercases a name and removes its word separators.
 #[must_use]
-pub fn plain(name: &str) -> String {
+pub fn normalize_name(name: &str) -> String {
     let letters = name.chars().filter(|c| !['_', '-', ' '].contains(c));
     letters.flat_map(char::to_lowercase).collect()
 }
 
 /// Returns the discriminator among `table_columns`, if `column` is a polymorphic ID column.
 #[must_use]
-pub fn kind_column<'c>(column: &str, all: impl IntoIterator<Item = &'c str>) -> Option<&'c str> {
-    let column = plain(column);
-    let thing = NUMBERS.iter().find_map(|end| column.strip_suffix(end))?;
-    if thing.is_empty() {
+pub fn discriminator_column<'c>(column: &str, table_columns: impl IntoIterator<Item = &'c str>) -> Option<&'c str> {
+    let column = normalize_name(column);
+    let entity = ID_SUFFIXES.iter().find_map(|suffix| column.strip_suffix(suffix))?;
+    if entity.is_empty() {
         return None;
     }
-    let says = |other: &&str| {
-        let other = plain(other);
-        let of_thing = other.strip_prefix(thing);
-        let of_any = ANYTHING.contains(&thing) && KINDS_OF_ANYTHING.contains(&other.as_str());
-        of_any || of_thing.is_some_and(|end| KINDS.contains(&end))
+    let is_discriminator = |other: &&str| {
+        let other = normalize_name(other);
+        let after_entity = other.strip_prefix(entity);
+        let is_generic = GENERIC_ENTITIES.contains(&entity) && GENERIC_DISCRIMINATORS.contains(&other.as_str());
+        is_generic || after_entity.is_some_and(|suffix| DISCRIMINATOR_SUFFIXES.contains(&suffix))
     };
-    all.into_iter().find(says)
+    table_columns.into_iter().find(is_discriminator)
 }
 
 /// Returns the omission for a rule that matches a polymorphic column without filtering on its
 /// discriminator.
 #[must_use]
-pub fn unsaid(table: &str, column: &str, kind: &str) -> Finding {
+pub fn missing_filter_finding(table: &str, column: &str, discriminator: &str) -> Finding {
     let detail = format!(
-        "{table}.{column} appears to hold the IDs of several entity types, and the rule does not filter on {kind}, so it also erases \
-         unrelated rows, such as those of a product with the same ID. Add `only: {{{kind}: …}}` to the rule, with the value that {kind} \
+        "{table}.{column} appears to hold the IDs of several entity types, and the rule does not filter on {discriminator}, so it also erases \
+         unrelated rows, such as those of a product with the same ID. Add `only: {{{discriminator}: …}}` to the rule, with the value that {discriminator} \
          has for data subjects"
     );
     Finding::new(Severity::Omission, detail)
         .with_object(format!("{table}.{column}"))
-        .with_legacy_detail(legacy_text::polymorphic_column(table, column, kind))
+        .with_legacy_detail(legacy_text::polymorphic_column(table, column, discriminator))
 }
 
 #[cfg(test)]
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_of_several_kinds_has_its_kind_beside_it() {
+    fn finds_discriminator_of_polymorphic_column() {
         for (column, other) in [
             ("item_id", "item_type"),
             ("taggableId", "taggableType"),
@@ -77,10 +77,10 @@ mod tests {
             ("record_pk", "table_name"),
             ("entity-uuid", "entity kind"),
         ] {
-            let all = ["id", column, "type", other];
-            assert_eq!(kind_column(column, all), Some(other), "{column}");
+            let table_columns = ["id", column, "type", other];
+            assert_eq!(discriminator_column(column, table_columns), Some(other), "{column}");
         }
-        let all = [
+        let table_columns = [
             "id",
             "type",
             "customer_id",
@@ -89,8 +89,8 @@ mod tests {
             "item_type",
             "table_name",
         ];
-        for plain in ["id", "customer_id", "email", "type"] {
-            assert_eq!(kind_column(plain, all), None, "{plain}");
+        for ordinary in ["id", "customer_id", "email", "type"] {
+            assert_eq!(discriminator_column(ordinary, table_columns), None, "{ordinary}");
         }
     }
 }

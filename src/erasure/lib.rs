@@ -34,7 +34,7 @@ mod key_names;
 mod legacy_text;
 mod postgresql;
 
-pub use connector::{Answer, Connector, Limits, Presence, Residue, Subject};
+pub use connector::{SubjectResults, Connector, ConnectorLimits, Presence, Residue, Subject};
 pub use export::ExportWriter;
-pub use needs::bounded;
-pub use postgresql::{PostgreSql, ReplayableRules, Socket};
+pub use needs::check_combination_limit;
+pub use postgresql::{PostgreSqlConnector, ReplayableRules, SocketAddress};

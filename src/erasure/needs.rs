@@ -12,14 +12,14 @@ use domicile_ledger::spelling::trim;
 ///
 /// Fails if the identifier is missing or any of its values is empty. An empty value would match
 /// every data subject whose identifier is unknown.
-pub fn wanted<'a>(identifiers: &'a Identifiers, name: &str) -> Result<&'a str, TargetError> {
-    let first = given_values(identifiers, name)?.first();
+pub fn required_value<'a>(identifiers: &'a Identifiers, name: &str) -> Result<&'a str, TargetError> {
+    let first = optional_values(identifiers, name)?.first();
     first.map(String::as_str).ok_or_else(|| missing_error(name))
 }
 
 /// Returns the values of an optional identifier, and fails if any of them is empty. A rule matches
 /// nothing without a value.
-pub fn given_values<'a>(identifiers: &'a Identifiers, name: &str) -> Result<&'a [String], TargetError> {
+pub fn optional_values<'a>(identifiers: &'a Identifiers, name: &str) -> Result<&'a [String], TargetError> {
     let values = identifiers.values(name);
     if values.iter().any(|value| trim(value).is_empty()) {
         return Err(TargetError::new(
@@ -53,19 +53,19 @@ fn missing_error(names: &str) -> TargetError {
 }
 
 /// The maximum number of combinations of identifier values that one rule searches for.
-const MOST_COMBINATIONS: usize = 100;
+const MAX_COMBINATIONS: usize = 100;
 
 /// Fails if the values of the identifiers in `names` form too many combinations for one rule.
-pub fn bounded(identifiers: &Identifiers, names: &[String]) -> Result<(), TargetError> {
+pub fn check_combination_limit(identifiers: &Identifiers, names: &[String]) -> Result<(), TargetError> {
     let counts = names.iter().map(|name| identifiers.values(name).len());
     let combinations = counts.fold(1_usize, usize::saturating_mul);
-    if combinations <= MOST_COMBINATIONS {
+    if combinations <= MAX_COMBINATIONS {
         return Ok(());
     }
     Err(TargetError::new(
         FailureReason::Identifier,
         format!(
-            "the request has {combinations} combinations of {} values, and the limit is {MOST_COMBINATIONS}: split it into several \
+            "the request has {combinations} combinations of {} values, and the limit is {MAX_COMBINATIONS}: split it into several \
              requests",
             names.join(" and ")
         ),
@@ -77,28 +77,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_is_identified_by_nothing() {
-        let of = |value: &str| Identifiers::from_iter([("a", value)]);
-        assert_eq!(wanted(&of("12"), "a"), Ok("12"));
+    fn rejects_empty_and_missing_identifiers() {
+        let identifiers = |value: &str| Identifiers::from_iter([("a", value)]);
+        assert_eq!(required_value(&identifiers("12"), "a"), Ok("12"));
         for empty in ["", " ", "\t\n", "\u{200b}"] {
-            let failure = wanted(&of(empty), "a").unwrap_err();
+            let failure = required_value(&identifiers(empty), "a").unwrap_err();
             assert_eq!(failure.reason, FailureReason::Identifier);
             // An empty value is also rejected next to a valid one.
             let two = Identifiers::from_iter([("a", "12"), ("a", empty)]);
-            assert!(wanted(&two, "a").is_err());
+            assert!(required_value(&two, "a").is_err());
         }
-        let failure = wanted(&of("12"), "b").unwrap_err();
+        let failure = required_value(&identifiers("12"), "b").unwrap_err();
         assert_eq!(failure.reason, FailureReason::Identifier);
         assert!(failure.detail.contains(" b,"), "{failure}");
     }
 
     #[test]
-    fn combinations_have_a_bound() {
+    fn rejects_too_many_combinations() {
         let many = |name: &'static str, count: u32| (0..count).map(move |n| (name, n.to_string()));
-        let person: Identifiers = many("a", 10).chain(many("b", 11)).collect();
+        let identifiers: Identifiers = many("a", 10).chain(many("b", 11)).collect();
         let names = |names: &[&str]| names.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>();
-        assert!(bounded(&person, &names(&["a"])).is_ok());
-        let failure = bounded(&person, &names(&["a", "b"])).unwrap_err();
+        assert!(check_combination_limit(&identifiers, &names(&["a"])).is_ok());
+        let failure = check_combination_limit(&identifiers, &names(&["a", "b"])).unwrap_err();
         assert_eq!(failure.reason, FailureReason::Identifier);
         assert!(failure.detail.contains("110 combinations of a and b"));
     }

@@ -12,32 +12,32 @@ use serde_json::{Map, Number, Value, json};
 
 /// The size in bytes above which a value is exported as a separate file, and the chunk size of that
 /// file.
-pub const PIECE: usize = 1 << 18;
+pub const CHUNK_SIZE: usize = 1 << 18;
 /// The object key that marks a Base64-encoded value.
-const BASE64: &str = "base64";
+const BASE64_KEY: &str = "base64";
 /// The object key that marks a value stored in a separate file.
-const FILE: &str = "file";
+const FILE_KEY: &str = "file";
 /// Values that are nested deeper are kept as JSON text, because every parser has a depth limit.
-const DEEPEST: usize = 100;
+const MAX_DEPTH: usize = 100;
 
 /// Encodes UTF-8 as a string, and any other bytes as `{"base64": …}`.
 #[must_use]
 pub fn text_or_bytes(bytes: &[u8]) -> Value {
     match std::str::from_utf8(bytes) {
         Ok(text) => text.into(),
-        Err(_) => json!({BASE64: BASE64_STANDARD.encode(bytes)}),
+        Err(_) => json!({BASE64_KEY: BASE64_STANDARD.encode(bytes)}),
     }
 }
 
 /// Decodes a message payload, and returns its format (`json`, `text` or `base64`) with its value.
 /// Only objects and arrays count as JSON; a bare number or literal is text.
 #[must_use]
-pub fn content(bytes: &[u8]) -> (&'static str, Value) {
+pub fn decode_payload(bytes: &[u8]) -> (&'static str, Value) {
     let Ok(text) = std::str::from_utf8(bytes) else {
-        return (BASE64, BASE64_STANDARD.encode(bytes).into());
+        return (BASE64_KEY, BASE64_STANDARD.encode(bytes).into());
     };
     let structured = text.trim_start().starts_with(['{', '[']);
-    match of_json(text).filter(|_| structured) {
+    match parse_json_lossless(text).filter(|_| structured) {
         Some(value) => ("json", value),
         None => ("text", text.into()),
     }
@@ -45,8 +45,8 @@ pub fn content(bytes: &[u8]) -> (&'static str, Value) {
 
 /// Returns the placeholder for a value that is stored in a separate file: `{"file": …}`.
 #[must_use]
-pub fn in_file(name: &str) -> Value {
-    json!({FILE: name})
+pub fn file_reference(name: &str) -> Value {
+    json!({FILE_KEY: name})
 }
 
 /// Returns whether an object is a placeholder for bytes or for a file, whose content cannot be
@@ -54,81 +54,81 @@ pub fn in_file(name: &str) -> Value {
 #[must_use]
 pub fn is_opaque(object: &Map<String, Value>) -> bool {
     let has = |key: &str| object.get(key).is_some_and(Value::is_string);
-    object.len() == 1 && (has(BASE64) || has(FILE))
+    object.len() == 1 && (has(BASE64_KEY) || has(FILE_KEY))
 }
 
 /// Parses JSON without loss: a number that would be rounded becomes a string. Returns `None` for
 /// invalid JSON.
 #[must_use]
-pub fn of_json(text: &str) -> Option<Value> {
+pub fn parse_json_lossless(text: &str) -> Option<Value> {
     let value: &RawValue = serde_json::from_str(text).ok()?;
-    Some(exact(value, DEEPEST))
+    Some(convert_raw_value(value, MAX_DEPTH))
 }
 
-fn exact(value: &RawValue, deeper: usize) -> Value {
+fn convert_raw_value(value: &RawValue, remaining_depth: usize) -> Value {
     let text = value.get();
-    let below = |value| exact(value, deeper - 1);
-    let known = match text.as_bytes().first() {
-        Some(b'{' | b'[') if deeper == 0 => None,
+    let convert_child = |value| convert_raw_value(value, remaining_depth - 1);
+    let converted = match text.as_bytes().first() {
+        Some(b'{' | b'[') if remaining_depth == 0 => None,
         Some(b'{') => {
             let members = serde_json::from_str::<BTreeMap<String, &RawValue>>(text);
-            let members = members.map(|all| all.into_iter().map(|(name, v)| (name, below(v))));
-            members.map(|all| Value::Object(all.collect())).ok()
+            let members = members.map(|entries| entries.into_iter().map(|(name, v)| (name, convert_child(v))));
+            members.map(|entries| Value::Object(entries.collect())).ok()
         }
         Some(b'[') => {
             let values = serde_json::from_str::<Vec<&RawValue>>(text);
-            let values = values.map(|all| all.into_iter().map(below).collect());
+            let values = values.map(|entries| entries.into_iter().map(convert_child).collect());
             values.map(Value::Array).ok()
         }
-        Some(b'-' | b'0'..=b'9') => Some(number(text)),
+        Some(b'-' | b'0'..=b'9') => Some(convert_number(text)),
         _ => serde_json::from_str(text).ok(),
     };
     // For example a lone surrogate, which PostgreSQL accepts but which is not valid Unicode.
-    known.unwrap_or_else(|| text.into())
+    converted.unwrap_or_else(|| text.into())
 }
 
-fn number(text: &str) -> Value {
-    let whole = text.parse::<i64>().map(Number::from);
-    let whole = whole.or_else(|_| text.parse::<u64>().map(Number::from));
-    let known = whole.ok().or_else(|| {
+fn convert_number(text: &str) -> Value {
+    let integer = text.parse::<i64>().map(Number::from);
+    let integer = integer.or_else(|_| text.parse::<u64>().map(Number::from));
+    let number = integer.ok().or_else(|| {
         let float: f64 = text.parse().ok()?;
-        let same = digits(&format!("{float:e}")) == digits(text);
-        same.then(|| Number::from_f64(float)).flatten()
+        let is_lossless = significant_digits(&format!("{float:e}")) == significant_digits(text);
+        is_lossless.then(|| Number::from_f64(float)).flatten()
     });
-    known.map_or_else(|| text.into(), Value::Number)
+    number.map_or_else(|| text.into(), Value::Number)
 }
 
 /// Returns whether two strings denote the same number, regardless of notation.
 #[must_use]
-pub fn same_number(one: &str, other: &str) -> bool {
-    let (one, other) = (one.trim(), other.trim());
-    one.starts_with('-') == other.starts_with('-')
-        && digits(one).is_some_and(|digits_of_one| Some(digits_of_one) == digits(other))
+pub fn is_same_number(left: &str, right: &str) -> bool {
+    let (left, right) = (left.trim(), right.trim());
+    left.starts_with('-') == right.starts_with('-')
+        && significant_digits(left).is_some_and(|left_digits| Some(left_digits) == significant_digits(right))
 }
 
 /// Returns the significant digits of a number and the decimal exponent of the last digit. Ignores
 /// sign and notation.
-fn digits(number: &str) -> Option<(String, i64)> {
+fn significant_digits(number: &str) -> Option<(String, i64)> {
     let number = number.trim_start_matches('-');
     let (mantissa, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
-    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-    let all = format!("{whole}{fraction}");
-    let counting = all.trim_end_matches('0');
-    let zeros = i64::try_from(all.len() - counting.len()).ok()?;
-    let behind = i64::try_from(fraction.len()).ok()?;
-    let place = exponent.parse::<i64>().ok()?.checked_add(zeros - behind)?;
-    let counting = counting.trim_start_matches('0').to_owned();
-    Some(if counting.is_empty() {
-        (counting, 0)
+    let (integer, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let digits = format!("{integer}{fraction}");
+    let significant = digits.trim_end_matches('0');
+    let zeros = i64::try_from(digits.len() - significant.len()).ok()?;
+    let fraction_len = i64::try_from(fraction.len()).ok()?;
+    let last_exponent = exponent.parse::<i64>().ok()?.checked_add(zeros - fraction_len)?;
+    let significant = significant.trim_start_matches('0').to_owned();
+    Some(if significant.is_empty() {
+        (significant, 0)
     } else {
-        (counting, place)
+        (significant, last_exponent)
     })
 }
 
 /// Encodes name-value pairs as an object, or as an array of pairs if a name is repeated or is not
 /// UTF-8.
 #[must_use]
-pub fn named(pairs: &[(&[u8], &[u8])]) -> Value {
+pub fn encode_pairs(pairs: &[(&[u8], &[u8])]) -> Value {
     let mut object = Map::new();
     for (name, value) in pairs {
         if let Ok(name) = std::str::from_utf8(name) {
@@ -150,8 +150,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_stay_numbers_if_they_stay_the_same() {
-        for (text, same) in [
+    fn numbers_that_would_be_rounded_become_strings() {
+        for (text, encoded) in [
             ("0", "0"),
             ("-7301994", "-7301994"),
             ("18446744073709551615", "18446744073709551615"),
@@ -164,50 +164,50 @@ mod tests {
             ("-1e-7", "-1e-7"),
             ("0.000", "0.0"),
         ] {
-            assert_eq!(of_json(text).unwrap().to_string(), same, "{text}");
-            let within = format!(r#"{{"a": [{text}, "{text}"]}}"#);
-            let expected = format!(r#"{{"a":[{same},"{text}"]}}"#);
-            assert_eq!(of_json(&within).unwrap().to_string(), expected);
+            assert_eq!(parse_json_lossless(text).unwrap().to_string(), encoded, "{text}");
+            let nested = format!(r#"{{"a": [{text}, "{text}"]}}"#);
+            let expected = format!(r#"{{"a":[{encoded},"{text}"]}}"#);
+            assert_eq!(parse_json_lossless(&nested).unwrap().to_string(), expected);
         }
     }
 
     #[test]
-    fn what_nobody_can_read_stays_a_text() {
-        assert_eq!(of_json("{\"a\": 1} x"), None);
-        assert_eq!(of_json("07"), None);
+    fn unrepresentable_json_is_kept_as_text() {
+        assert_eq!(parse_json_lossless("{\"a\": 1} x"), None);
+        assert_eq!(parse_json_lossless("07"), None);
         assert_eq!(
-            of_json(r#"{"a":"\ud800"}"#),
+            parse_json_lossless(r#"{"a":"\ud800"}"#),
             Some(json!({"a": r#""\ud800""#}))
         );
         let deep = format!("{}{}", "[".repeat(100_000), "]".repeat(100_000));
-        assert!(of_json(&deep).unwrap().to_string().contains("\"[[["));
+        assert!(parse_json_lossless(&deep).unwrap().to_string().contains("\"[[["));
     }
 
     #[test]
-    fn a_message_is_what_it_brings() {
-        assert_eq!(content(b" {\"a\": 1}"), ("json", json!({"a": 1})));
-        assert_eq!(content(b"007"), ("text", json!("007")));
-        assert_eq!(content(b"1.50"), ("text", json!("1.50")));
-        assert_eq!(content(b"{a"), ("text", json!("{a")));
-        assert_eq!(content(&[0xff]), ("base64", json!("/w==")));
+    fn detects_payload_format() {
+        assert_eq!(decode_payload(b" {\"a\": 1}"), ("json", json!({"a": 1})));
+        assert_eq!(decode_payload(b"007"), ("text", json!("007")));
+        assert_eq!(decode_payload(b"1.50"), ("text", json!("1.50")));
+        assert_eq!(decode_payload(b"{a"), ("text", json!("{a")));
+        assert_eq!(decode_payload(&[0xff]), ("base64", json!("/w==")));
     }
 
     #[test]
-    fn bytes_are_marked() {
+    fn non_utf8_bytes_are_base64_encoded() {
         assert_eq!(text_or_bytes("é\0".as_bytes()), json!("é\0"));
         assert_eq!(text_or_bytes(&[0xff]), json!({"base64": "/w=="}));
     }
 
     #[test]
-    fn no_name_is_lost() {
+    fn preserves_duplicate_and_non_utf8_names() {
         let pairs: [(&[u8], &[u8]); 2] = [(b"a", b"1"), (b"b", &[0xff])];
-        assert_eq!(named(&pairs), json!({"a": "1", "b": {"base64": "/w=="}}));
-        let twice: [(&[u8], &[u8]); 2] = [(b"a", b"1"), (b"a", b"2")];
-        let both = json!([{"name": "a", "value": "1"}, {"name": "a", "value": "2"}]);
-        assert_eq!(named(&twice), both);
+        assert_eq!(encode_pairs(&pairs), json!({"a": "1", "b": {"base64": "/w=="}}));
+        let duplicates: [(&[u8], &[u8]); 2] = [(b"a", b"1"), (b"a", b"2")];
+        let expected = json!([{"name": "a", "value": "1"}, {"name": "a", "value": "2"}]);
+        assert_eq!(encode_pairs(&duplicates), expected);
         let bytes: [(&[u8], &[u8]); 1] = [(&[0xff], b"1")];
         assert_eq!(
-            named(&bytes),
+            encode_pairs(&bytes),
             json!([{"name": {"base64": "/w=="}, "value": "1"}])
         );
     }

@@ -12,7 +12,7 @@ use domicile_api::table_name::split_or;
 
 /// A primary key or a foreign key, as the catalog reports it.
 #[derive(Clone, Debug, Default)]
-pub struct Key {
+pub struct KeyConstraint {
     /// The ID of the table that has the key.
     pub table: u32,
     /// The table's name, as written in a workflow.
@@ -61,7 +61,7 @@ pub enum ReadAccess {
 #[derive(Clone, Copy, Debug)]
 pub struct ForeignKey<'a> {
     /// The catalog entry.
-    pub key: &'a Key,
+    pub constraint: &'a KeyConstraint,
     /// The referencing table.
     pub child: u32,
     /// The referencing columns.
@@ -80,14 +80,14 @@ impl ForeignKey<'_> {
 
     /// Returns whether both are the same constraint.
     #[must_use]
-    pub fn is(&self, other: &Self) -> bool {
-        std::ptr::eq(self.key, other.key)
+    pub fn is_same(&self, other: &Self) -> bool {
+        std::ptr::eq(self.constraint, other.constraint)
     }
 }
 
 /// A rule, and the ID of its table in the catalog.
 #[derive(Clone, Copy)]
-pub struct Listed<'a> {
+pub struct TableRule<'a> {
     pub rule: &'a TableErasure,
     pub table: u32,
 }
@@ -95,11 +95,11 @@ pub struct Listed<'a> {
 /// Rules and keys, indexed by table. With one schema per tenant, there are thousands of each.
 pub struct RuleGraph<'a> {
     /// The rules, in the order of the workflow. A rule is identified by its index here.
-    pub rules: Vec<Listed<'a>>,
+    pub rules: Vec<TableRule<'a>>,
     default_schema: &'a str,
     by_name: BTreeMap<(String, String), Vec<usize>>,
     by_table: BTreeMap<u32, Vec<usize>>,
-    primary_keys: BTreeMap<u32, &'a Key>,
+    primary_keys: BTreeMap<u32, &'a KeyConstraint>,
     outgoing: BTreeMap<u32, Vec<ForeignKey<'a>>>,
     incoming: BTreeMap<u32, Vec<ForeignKey<'a>>>,
 }
@@ -108,7 +108,7 @@ impl<'a> RuleGraph<'a> {
     /// Builds the graph. `default_schema` is the schema or database of tables that a rule names
     /// without one.
     #[must_use]
-    pub fn new(rules: Vec<Listed<'a>>, keys: &'a [Key], default_schema: &'a str) -> Self {
+    pub fn new(rules: Vec<TableRule<'a>>, keys: &'a [KeyConstraint], default_schema: &'a str) -> Self {
         let mut graph = Self {
             rules: Vec::new(),
             default_schema,
@@ -130,7 +130,7 @@ impl<'a> RuleGraph<'a> {
                 continue;
             };
             let foreign = ForeignKey {
-                key,
+                constraint: key,
                 child: key.table,
                 columns: &key.columns,
                 parent: *parent,
@@ -144,7 +144,7 @@ impl<'a> RuleGraph<'a> {
 
     /// Returns the ID of the table that a rule lists under this name.
     #[must_use]
-    pub fn table_named(&self, name: &str) -> Option<u32> {
+    pub fn table_by_name(&self, name: &str) -> Option<u32> {
         let indexes = self.by_name.get(&split_or(self.default_schema, name))?;
         Some(self.rules.get(*indexes.first()?)?.table)
     }
@@ -157,10 +157,10 @@ impl<'a> RuleGraph<'a> {
 
     /// Returns a table's name as its rule writes it, or else as the catalog reports it.
     #[must_use]
-    pub fn name(&self, table: u32) -> &'a str {
+    pub fn table_name(&self, table: u32) -> &'a str {
         let listed = self.rules_of(table).next().map(|(_, rule)| &rule.table);
-        let as_child = || self.outgoing(table).first().map(|k| &k.key.table_name);
-        let as_parent = || self.incoming(table).first().map(|k| &k.key.parent_name);
+        let as_child = || self.outgoing(table).first().map(|k| &k.constraint.table_name);
+        let as_parent = || self.incoming(table).first().map(|k| &k.constraint.parent_name);
         let name = listed.or_else(as_child).or_else(as_parent);
         name.map_or("", String::as_str)
     }
@@ -215,7 +215,7 @@ impl<'a> RuleGraph<'a> {
 
     /// Returns whether a column is part of a foreign key.
     #[must_use]
-    pub fn is_reference(&self, table: u32, column: &String) -> bool {
+    pub fn is_foreign_key_column(&self, table: u32, column: &String) -> bool {
         let mut keys = self.outgoing(table).iter();
         keys.any(|key| key.columns.contains(column))
     }
@@ -229,33 +229,33 @@ impl<'a> RuleGraph<'a> {
     /// rows, or if another foreign key also leads to data subjects.
     #[must_use]
     pub fn clears_reference(&self, index: usize) -> bool {
-        let Some(&Listed { rule, table }) = self.rules.get(index) else {
+        let Some(&TableRule { rule, table }) = self.rules.get(index) else {
             return false;
         };
         if !clears_only_matched_columns(rule) {
             return false;
         }
-        let by_foreign_key = rule.columns.keys().all(|c| self.is_reference(table, c));
+        let by_foreign_key = rule.columns.keys().all(|c| self.is_foreign_key_column(table, c));
         let same_identifier = |other: &TableErasure| {
             let mut identifiers = rule.columns.values();
-            identifiers.any(|name| other.columns.values().any(|theirs| theirs == name))
+            identifiers.any(|name| other.columns.values().any(|other_name| other_name == name))
         };
         let finds_own_rows = |(_, other): (usize, &TableErasure)| {
             !clears_only_matched_columns(other)
                 && !other.columns.keys().eq(rule.columns.keys())
                 && (by_foreign_key || same_identifier(other))
         };
-        let has_rival =
-            |key: &ForeignKey<'a>| self.uses_key(rule, key) && self.rival_key(key).is_some();
+        let has_alternative =
+            |key: &ForeignKey<'a>| self.uses_key(rule, key) && self.alternative_key(key).is_some();
         rule.columns.is_empty()
             || self.rules_of(table).any(finds_own_rows)
-            || (by_foreign_key && self.outgoing(table).iter().any(has_rival))
+            || (by_foreign_key && self.outgoing(table).iter().any(has_alternative))
     }
 
     /// Returns another foreign key of the same table that leads, directly or indirectly, to the
     /// same data subjects as `key`.
     #[must_use]
-    pub fn rival_key(&self, key: &ForeignKey<'a>) -> Option<&ForeignKey<'a>> {
+    pub fn alternative_key(&self, key: &ForeignKey<'a>) -> Option<&ForeignKey<'a>> {
         let ancestors = |table| reachable(table, |t| self.outgoing(t).iter().map(|key| key.parent));
         let mut searched = ancestors(key.parent);
         searched.retain(|table| {
@@ -265,7 +265,7 @@ impl<'a> RuleGraph<'a> {
         let mut others = self
             .outgoing(key.child)
             .iter()
-            .filter(|k| !k.is(key) && k.parent != key.child);
+            .filter(|k| !k.is_same(key) && k.parent != key.child);
         others.find(|other| {
             !ancestors(other.parent).is_disjoint(&searched) && !self.is_detail_of_owner(key, other)
         })
@@ -278,17 +278,17 @@ impl<'a> RuleGraph<'a> {
     /// `reviews.moderator_id` and `reviews.order_id` have the same structure, so `key` must be
     /// named after its parent.
     fn is_detail_of_owner(&self, key: &ForeignKey<'_>, other: &ForeignKey<'_>) -> bool {
-        let names_parent = |column: &String| is_named_after(column, self.name(key.parent));
-        let is_erased_along = |link: &ForeignKey<'_>| {
+        let names_parent = |column: &String| is_named_after(column, self.table_name(key.parent));
+        let is_erased_with_parent = |link: &ForeignKey<'_>| {
             let mut rules = self.rules_of(link.child).map(|(_, rule)| rule);
-            (link.key.on_delete == OnDelete::Cascade && !self.is_covered(link))
+            (link.constraint.on_delete == OnDelete::Cascade && !self.is_covered(link))
                 || rules
-                    .any(|rule| self.matches_by(rule, link) && !clears_only_matched_columns(rule))
+                    .any(|rule| self.covers_key(rule, link) && !clears_only_matched_columns(rule))
         };
         let mut links = self.outgoing(other.parent).iter();
         other.parent != key.parent
             && key.columns.iter().any(names_parent)
-            && links.any(|link| link.parent == key.parent && is_erased_along(link))
+            && links.any(|link| link.parent == key.parent && is_erased_with_parent(link))
     }
 
     /// Returns whether a table identifies data subjects itself: a rule matches an identifier in a
@@ -296,7 +296,7 @@ impl<'a> RuleGraph<'a> {
     #[must_use]
     pub fn identifies_subjects(&self, table: u32) -> bool {
         let mut columns = self.own_rules_of(table).flat_map(|(_, r)| r.columns.keys());
-        columns.any(|column| !self.is_reference(table, column))
+        columns.any(|column| !self.is_foreign_key_column(table, column))
     }
 
     /// Returns whether a `where` rule finds the subject's own rows in `table`, or in a table that
@@ -319,7 +319,7 @@ impl<'a> RuleGraph<'a> {
     /// Returns whether a rule finds all rows that refer to a data subject's row by this foreign key
     /// of its table.
     #[must_use]
-    pub fn matches_by(&self, rule: &TableErasure, key: &ForeignKey<'_>) -> bool {
+    pub fn covers_key(&self, rule: &TableErasure, key: &ForeignKey<'_>) -> bool {
         can_find_by(rule, key.columns) && self.uses_key(rule, key)
     }
 
@@ -330,7 +330,7 @@ impl<'a> RuleGraph<'a> {
         let matched = |column: &String| matches_column(rule, column);
         // A column such as tenant_id, which other keys have too, does not select this key.
         let distinctive = |column: &&String| {
-            let mut others = self.outgoing(key.child).iter().filter(|k| !k.is(key));
+            let mut others = self.outgoing(key.child).iter().filter(|k| !k.is_same(key));
             !others.any(|other| other.columns.contains(column))
         };
         key.columns.iter().all(matched) || key.columns.iter().filter(distinctive).any(matched)
@@ -340,16 +340,16 @@ impl<'a> RuleGraph<'a> {
     #[must_use]
     pub fn is_covered(&self, key: &ForeignKey<'_>) -> bool {
         let mut rules = self.rules_of(key.child);
-        rules.any(|(_, rule)| self.matches_by(rule, key))
+        rules.any(|(_, rule)| self.covers_key(rule, key))
     }
 
     /// Returns whether a rule's `referencedBy` names this foreign key.
     #[must_use]
     pub fn is_referenced_by(&self, rule: &TableErasure, key: &ForeignKey<'_>) -> bool {
-        let of_child = |(_, table): &(&String, &String)| self.table_named(table) == Some(key.child);
-        let named = rule.referenced_by.iter().filter(of_child);
-        let named: BTreeSet<&String> = named.map(|(column, _)| column).collect();
-        named == key.columns.iter().collect()
+        let names_child = |(_, table): &(&String, &String)| self.table_by_name(table) == Some(key.child);
+        let columns = rule.referenced_by.iter().filter(names_child);
+        let columns: BTreeSet<&String> = columns.map(|(column, _)| column).collect();
+        columns == key.columns.iter().collect()
     }
 
     /// Returns the foreign keys along which the database cascades a deletion by these rules,
@@ -361,10 +361,10 @@ impl<'a> RuleGraph<'a> {
     /// clearing the key, and the cascade continues from there.
     #[must_use]
     pub fn cascades(&self) -> Vec<ForeignKey<'a>> {
-        let deletes = |l: &&Listed<'_>| l.rule.clear_columns.is_empty();
+        let deletes = |l: &&TableRule<'_>| l.rule.clear_columns.is_empty();
         let cascading = |table| {
             let keys = self.incoming(table).iter();
-            keys.filter(|key| key.key.on_delete == OnDelete::Cascade)
+            keys.filter(|key| key.constraint.on_delete == OnDelete::Cascade)
         };
         let mut visited = BTreeSet::new();
         for listed in self.rules.iter().filter(deletes) {
@@ -386,7 +386,7 @@ impl<'a> RuleGraph<'a> {
         while let Some(table) = queue.pop_front() {
             for key in cascading(table) {
                 let rules = self.rules_of(key.child).map(|(_, rule)| rule);
-                let mut covering = rules.filter(|rule| self.matches_by(rule, key)).peekable();
+                let mut covering = rules.filter(|rule| self.covers_key(rule, key)).peekable();
                 if covering.peek().is_none() {
                     cascades.push(*key);
                 }
@@ -423,8 +423,8 @@ pub fn columns_to_clear(columns: &[String], referenced: &[String]) -> String {
     let renamed = columns
         .iter()
         .zip(referenced)
-        .filter(|(own, other)| own != other);
-    let renamed: Vec<&str> = renamed.map(|(own, _)| own.as_str()).collect();
+        .filter(|(column, other)| column != other);
+    let renamed: Vec<&str> = renamed.map(|(column, _)| column.as_str()).collect();
     match columns.last() {
         Some(last) if renamed.is_empty() => last.clone(),
         _ => renamed.join(", "),
@@ -448,10 +448,10 @@ pub fn reachable<T: Copy + Ord, I: IntoIterator<Item = T>>(
     start: T,
     next: impl Fn(T) -> I,
 ) -> BTreeSet<T> {
-    let (mut visited, mut open) = (BTreeSet::new(), vec![start]);
-    while let Some(node) = open.pop() {
+    let (mut visited, mut pending) = (BTreeSet::new(), vec![start]);
+    while let Some(node) = pending.pop() {
         if visited.insert(node) {
-            open.extend(next(node));
+            pending.extend(next(node));
         }
     }
     visited

@@ -17,7 +17,7 @@ pub type SchemaTables = BTreeMap<String, BTreeSet<String>>;
 
 /// The result of [`expand_rules`].
 #[derive(Clone, Debug, Default)]
-pub struct Expansion {
+pub struct ExpandedRules {
     /// The expanded rules. A rule keeps its pattern only if no schema matches.
     pub rules: Vec<TableErasure>,
     /// For each rule, the index of the declared rule that it came from.
@@ -53,7 +53,7 @@ pub fn has_pattern(rule: &TableErasure) -> bool {
 
 /// Returns the rule for one tenant, with the pattern replaced by `schema` in its table and in the
 /// tables that it joins.
-fn for_tenant(rule: &TableErasure, pattern: SchemaPattern<'_>, schema: &str) -> TableErasure {
+fn rule_for_tenant(rule: &TableErasure, pattern: SchemaPattern<'_>, schema: &str) -> TableErasure {
     let mut rule = rule.clone();
     let joined = rule
         .follow
@@ -71,13 +71,13 @@ fn for_tenant(rule: &TableErasure, pattern: SchemaPattern<'_>, schema: &str) -> 
 
 /// Rejects a rule that finds its rows through the tables of many tenants. Their keys overlap, so
 /// the rule would match other data subjects.
-pub fn check_sources(rules: &[TableErasure]) -> Result<(), TargetError> {
+pub fn check_join_patterns(rules: &[TableErasure]) -> Result<(), TargetError> {
     let pattern_of = |name| SchemaPattern::split(name).map(|(pattern, _)| pattern);
     for rule in rules {
-        let own = pattern_of(&rule.table);
+        let own_pattern = pattern_of(&rule.table);
         let mut sources = rule.joined_tables();
         if let Some(source) =
-            sources.find(|name| pattern_of(name).is_some_and(|other| Some(other) != own))
+            sources.find(|name| pattern_of(name).is_some_and(|other| Some(other) != own_pattern))
         {
             let detail = format!(
                 "the rule for {} finds its rows through {source}, but keys are unique only within one tenant: use the same schema \
@@ -92,18 +92,18 @@ pub fn check_sources(rules: &[TableErasure]) -> Result<(), TargetError> {
 
 /// Expands the rules for the schemas of a database.
 #[must_use]
-pub fn expand(rules: &[TableErasure], schemas: &SchemaTables) -> Expansion {
-    let mut expansion = Expansion::default();
+pub fn expand_rules(rules: &[TableErasure], schemas: &SchemaTables) -> ExpandedRules {
+    let mut expansion = ExpandedRules::default();
     for (origin, rule) in rules.iter().enumerate() {
-        let before = expansion.rules.len();
+        let previous_len = expansion.rules.len();
         if let Some((pattern, _)) = SchemaPattern::split(&rule.table) {
-            for schema in tenants(pattern, rules, schemas) {
-                expansion.rules.push(for_tenant(rule, pattern, schema));
+            for schema in matching_schemas(pattern, rules, schemas) {
+                expansion.rules.push(rule_for_tenant(rule, pattern, schema));
                 let matched = expansion.tenants.0.entry(schema.clone());
                 matched.or_insert_with(|| pattern.as_str().to_owned());
             }
         }
-        if expansion.rules.len() == before {
+        if expansion.rules.len() == previous_len {
             expansion.rules.push(rule.clone());
         }
         expansion.origins.resize(expansion.rules.len(), origin);
@@ -113,7 +113,7 @@ pub fn expand(rules: &[TableErasure], schemas: &SchemaTables) -> Expansion {
 
 /// Returns the schemas that match a pattern. `*` alone also matches the schemas of extensions and
 /// tools, so in that case a schema must contain one of the listed tables.
-fn tenants<'s>(
+fn matching_schemas<'s>(
     pattern: SchemaPattern<'_>,
     rules: &[TableErasure],
     schemas: &'s SchemaTables,

@@ -12,7 +12,7 @@ use domicile::backup::erased::{JournalBatch, UNARCHIVED_ROWS_FILE, WATERMARK_FIL
 use domicile::backup::layout::{BACKUP_METADATA_FILE, LINEAGE_FILE, LineageMetadata, parse_journal_number, parse_lineage_term, parse_lsn};
 use domicile::backup::order::{RESTORE_REQUEST_FILE, RestoreRequest};
 use domicile::backup::place::{SUSPENDED_FILE, SuspendedBackups};
-use domicile::erasure::{Connector as _, Limits, PostgreSql, Presence, Socket, Subject};
+use domicile::erasure::{Connector as _, ConnectorLimits, PostgreSqlConnector, Presence, SocketAddress, Subject};
 use domicile::ledger::model::Identifiers;
 use domicile::operator::backup::store::beside;
 use domicile::shared::sealing::KeyPair;
@@ -286,14 +286,14 @@ pub async fn erase_all(node: &Node, table: &str, names: &[String]) {
 
 /// Like [`erase_all`], with the given erasure rules in JSON.
 pub async fn erase_by(node: &Node, rules: &str, names: &[String]) {
-    let socket = Socket {
-        folder: node.config.run_dir.clone(),
+    let socket = SocketAddress {
+        dir: node.config.run_dir.clone(),
         port: PORT,
         database: "app".into(),
         role: "postgres".into(),
     };
     let rules: Vec<_> = serde_json::from_str(rules).unwrap();
-    let connector = PostgreSql::over_socket(socket, &rules, Limits::default());
+    let connector = PostgreSqlConnector::over_socket(socket, &rules, ConnectorLimits::default());
     let identifiers: Vec<Identifiers> = names
         .iter()
         .map(|name| [("name", name.as_str())].into_iter().collect())

@@ -27,7 +27,7 @@ use kafka_protocol::records::{
 use super::connection::{Access, Connection};
 use super::fault::checked;
 use super::settings::{NAMES, Settings};
-use domicile_erasure::connector::Limits;
+use domicile_erasure::connector::ConnectorLimits;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// A connection that has been idle for this long is replaced, because brokers close idle
@@ -45,7 +45,7 @@ const READ_AND_WRITE: i32 = 1 << 3 | 1 << 4;
 /// The connections to the brokers of one Kafka cluster.
 pub struct Cluster {
     access: Access,
-    limits: Limits,
+    limits: ConnectorLimits,
     /// The connection for metadata and configuration requests.
     first: Connection,
     /// Advertised `HOST:PORT` addresses, by broker ID.
@@ -76,7 +76,7 @@ pub fn named(topic: &str) -> TopicName {
 impl Cluster {
     /// Connects to the first reachable bootstrap broker. The brokers share the connect timeout
     /// equally.
-    pub async fn open(brokers: &[String], access: Access, limits: Limits) -> Result<Self, TargetError> {
+    pub async fn open(brokers: &[String], access: Access, limits: ConnectorLimits) -> Result<Self, TargetError> {
         let count = u32::try_from(brokers.len()).unwrap_or(u32::MAX).max(1);
         let mut failure = TargetError::new(FailureReason::Unreachable, "the Kafka target lists no brokers");
         for broker in brokers {
@@ -251,7 +251,7 @@ impl Cluster {
         let data = TopicProduceData::default()
             .with_name(named(&topic.name))
             .with_partition_data(partitions);
-        let patience = self.limits.answer.as_millis() / 2;
+        let patience = self.limits.response.as_millis() / 2;
         let question = ProduceRequest::default()
             .with_acks(ALL)
             .with_timeout_ms(i32::try_from(patience).unwrap_or(i32::MAX))

@@ -20,7 +20,7 @@ use tokio_rustls::TlsConnector;
 
 use super::login::{Login, log_in};
 use domicile_buckets::tls::{CA_FROM_REMEDY, tls_failure};
-use domicile_erasure::connector::Limits;
+use domicile_erasure::connector::ConnectorLimits;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Maximum size of a response. A fetch response contains at least one whole record batch, even if
@@ -55,7 +55,7 @@ impl Connection {
     pub async fn open(
         address: &str,
         access: &Access,
-        limits: &Limits,
+        limits: &ConnectorLimits,
         within: Duration,
     ) -> Result<Self, TargetError> {
         let opening = Box::pin(Self::connect(address, access, limits));
@@ -69,7 +69,7 @@ impl Connection {
         })
     }
 
-    async fn connect(address: &str, access: &Access, limits: &Limits) -> Result<Self, TargetError> {
+    async fn connect(address: &str, access: &Access, limits: &ConnectorLimits) -> Result<Self, TargetError> {
         let unreachable = |_| {
             let words = format!("failed to connect to Kafka broker {address}");
             TargetError::new(FailureReason::Unreachable, words)
@@ -98,7 +98,7 @@ impl Connection {
             versions: BTreeMap::new(),
             asked: 0,
             broken: false,
-            answer: limits.answer,
+            answer: limits.response,
         };
         connection.learn_versions().await?;
         if let Some(login) = &access.login {

@@ -18,7 +18,7 @@ use serde_json::{Map, Value, json};
 use super::cluster::{Cluster, Topic};
 use super::reading::{Lasts, look};
 use super::{Kafka, Person, keep, keys_of};
-use domicile_erasure::connector::{Answer, Presence, Subject, residue_or_assumed};
+use domicile_erasure::connector::{SubjectResults, Presence, Subject, residue_or_default};
 use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::Evidence;
 
@@ -43,7 +43,7 @@ impl Kafka {
     pub(super) async fn erase_all(
         &self,
         subjects: &[Subject<'_>],
-    ) -> Result<Answer<Evidence>, TargetError> {
+    ) -> Result<SubjectResults<Evidence>, TargetError> {
         let (mut cluster, topics) = self.open(&self.eraser).await?;
         let people = self.people(subjects);
         let begun = Instant::now();
@@ -54,7 +54,7 @@ impl Kafka {
                 done.push(None);
                 continue;
             }
-            let within = self.limits.halving.saturating_sub(begun.elapsed());
+            let within = self.limits.bisection.saturating_sub(begun.elapsed());
             done.push(Some(erase_from(&mut cluster, topic, keys, within).await?));
         }
         let whole = done.iter().flatten().all(|done| done.failed.is_empty());
@@ -108,7 +108,7 @@ impl Kafka {
         &self,
         subjects: &[Subject<'_>],
         erased: &[Evidence],
-    ) -> Result<Answer<Presence>, TargetError> {
+    ) -> Result<SubjectResults<Presence>, TargetError> {
         let (mut cluster, topics) = self.open(&self.prober).await?;
         let people = self.people(subjects);
         let mut there = vec![false; people.len()];
@@ -141,7 +141,7 @@ impl Kafka {
         let answers = people.into_iter().zip(there).map(|(person, there)| {
             person.map(|_| {
                 if there {
-                    Presence::StillThere
+                    Presence::Present
                 } else {
                     absent.clone()
                 }
@@ -161,7 +161,7 @@ impl Kafka {
         let mut said = Map::new();
         said.insert("readAt".into(), json!(now));
         // The residue that the target declares for its own copies also applies.
-        let mut last = self.residue.map_or(now, |residue| residue.until(now));
+        let mut last = self.residue.map_or(now, |residue| residue.expires_at(now));
         let (mut expiring, mut behind) = (Vec::new(), 0);
         for (rule, topic) in self.rules.iter().zip(topics) {
             let settings = &topic.settings;
@@ -175,7 +175,7 @@ impl Kafka {
             last = last.max(match known {
                 Some(time) => until(time),
                 None => {
-                    let assumed = residue_or_assumed(self.residue, &mut said).until(now);
+                    let assumed = residue_or_default(self.residue, &mut said).expires_at(now);
                     assumed.max(until(settings.cleaned_at_least()))
                 }
             });
@@ -190,11 +190,11 @@ impl Kafka {
         if behind > 0 {
             // Out-of-sync replicas clean their logs only after they have caught up.
             said.insert("replicasAwayOrBehind".into(), json!(behind));
-            last = last.max(residue_or_assumed(self.residue, &mut said).until(now));
+            last = last.max(residue_or_default(self.residue, &mut said).expires_at(now));
         }
         Presence::Absent {
             evidence: Evidence(said),
-            bounded: Some(last),
+            residue_until: Some(last),
         }
     }
 }

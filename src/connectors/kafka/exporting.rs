@@ -15,7 +15,7 @@ use super::reading::{Reading, look};
 use super::{Kafka, keep};
 use domicile_erasure::connector::Subject;
 use domicile_erasure::export::ExportWriter;
-use domicile_erasure::plain::{PIECE, content, text_or_bytes};
+use domicile_erasure::plain::{CHUNK_SIZE, decode_payload, text_or_bytes};
 use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::Evidence;
 
@@ -85,18 +85,18 @@ async fn hand_on(
                 continue;
             }
             let mut shown = shown(partition, &record, key);
-            let (form, value) = if value.len() > PIECE {
+            let (form, value) = if value.len() > CHUNK_SIZE {
                 let name = format!("{}/{partition}/{}", topic.name, record.offset);
-                to.value_file(&topic.name, &["file"], &name).await?;
-                for piece in value.chunks(PIECE) {
-                    to.bytes(piece).await?;
+                to.start_value_file(&topic.name, &["file"], &name).await?;
+                for piece in value.chunks(CHUNK_SIZE) {
+                    to.write_bytes(piece).await?;
                 }
                 ("file", name.into())
             } else {
-                content(value)
+                decode_payload(value)
             };
             shown.insert(form.into(), value);
-            to.record(&topic.name, &shown.into()).await?;
+            to.write_record(&topic.name, &shown.into()).await?;
             count += 1;
         }
     }

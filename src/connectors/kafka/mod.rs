@@ -32,9 +32,9 @@ use self::login::Login;
 use self::topics::Rule;
 use domicile_api::rights_targets::{SaslMechanism, files};
 use domicile_erasure::connector::{
-    Answer, Connector, Limits, Presence, Residue, Subject, residue_of,
+    SubjectResults, Connector, ConnectorLimits, Presence, Residue, Subject, declared_residue,
 };
-use domicile_erasure::credentials::secret;
+use domicile_erasure::credentials::read_secret;
 use domicile_erasure::export::ExportWriter;
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::{Evidence, Finding};
@@ -50,7 +50,7 @@ pub struct Kafka {
     mechanism: Option<SaslMechanism>,
     rules: Vec<Rule>,
     residue: Option<Residue>,
-    limits: Limits,
+    limits: ConnectorLimits,
     eraser: Mutex<Option<Cluster>>,
     prober: Mutex<Option<Cluster>>,
 }
@@ -64,7 +64,7 @@ impl Kafka {
         target: &Target,
         cluster: &KafkaCluster,
         credentials: &Path,
-        limits: Limits,
+        limits: ConnectorLimits,
     ) -> anyhow::Result<Self> {
         let rules = cluster.topics.iter().map(Rule::new);
         Ok(Self {
@@ -73,7 +73,7 @@ impl Kafka {
             tls: cluster.tls,
             mechanism: cluster.mechanism,
             rules: rules.collect::<anyhow::Result<_>>()?,
-            residue: residue_of(target),
+            residue: declared_residue(target),
             limits,
             eraser: Mutex::new(None),
             prober: Mutex::new(None),
@@ -82,7 +82,7 @@ impl Kafka {
 
     /// Builds the TLS and SASL settings from the current credential files.
     fn access(&self) -> Result<Access, TargetError> {
-        let read = |file| secret(&self.credentials, file);
+        let read = |file| read_secret(&self.credentials, file);
         let tls = if self.tls {
             let authority = read(files::CA)?;
             let config = tls_client_config(Some(authority.as_bytes()), None)
@@ -142,7 +142,7 @@ impl Kafka {
         &self,
         work: impl Future<Output = Result<T, TargetError>> + Send,
     ) -> Result<T, TargetError> {
-        let limit = self.limits.whole;
+        let limit = self.limits.operation;
         let done = tokio::time::timeout(limit, Box::pin(work)).await;
         done.unwrap_or_else(|_| {
             let words = format!(
@@ -199,7 +199,7 @@ impl Connector for Kafka {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Answer<Evidence>, TargetError>> {
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
         self.in_time(self.erase_all(subjects)).boxed()
     }
 
@@ -207,7 +207,7 @@ impl Connector for Kafka {
         &'a self,
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
-    ) -> BoxFuture<'a, Result<Answer<Presence>, TargetError>> {
+    ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
         self.in_time(self.probe_all(subjects, erased)).boxed()
     }
 

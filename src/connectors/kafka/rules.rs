@@ -6,7 +6,7 @@ use super::reading::quiet;
 use super::topics::Rule;
 use super::{Kafka, fits, keep};
 use crate::legacy_text;
-use domicile_erasure::connector::ASSUMED_DAYS;
+use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::{Finding, Severity};
 
@@ -84,7 +84,7 @@ fn of_topics(rule: &Rule, topics: &[Topic]) -> Vec<Finding> {
         } else if !rule.only_expires() && topic.settings.cleaned().is_none() {
             let words = format!(
                 "Kafka topic {name} has no upper bound on the time until compaction removes erased records. Set max.compaction.lag.ms. \
-                 Without that setting, Domicile assumes that erased records remain for the target's residueDays ({ASSUMED_DAYS} days by \
+                 Without that setting, Domicile assumes that erased records remain for the target's residueDays ({DEFAULT_RESIDUE_DAYS} days by \
                  default)"
             );
             findings.push(Finding::new(Severity::Advice, words));

@@ -9,7 +9,7 @@ use mongodb::bson::{Document, doc};
 
 use super::server::{Server, asked};
 use domicile_api::rights_targets::CollectionErasure;
-use domicile_erasure::connector::Limits;
+use domicile_erasure::connector::ConnectorLimits;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// The `listCollections` entries, by collection name.
@@ -20,7 +20,7 @@ impl Server {
     pub async fn collections(
         &self,
         rules: &[CollectionErasure],
-        limits: &Limits,
+        limits: &ConnectorLimits,
     ) -> Result<Collections, TargetError> {
         let names: Vec<&str> = rules.iter().map(|rule| rule.collection.as_str()).collect();
         let listed = async {
@@ -28,7 +28,7 @@ impl Server {
             let listed = self.database.list_collections().filter(named).await?;
             listed.with_type::<Document>().try_collect::<Vec<_>>().await
         };
-        let listed = asked(limits.answer, listed, "list the collections").await?;
+        let listed = asked(limits.response, listed, "list the collections").await?;
         let by_name = listed
             .into_iter()
             .filter_map(|one| Some((one.get_str("name").ok()?.to_owned(), one)));

@@ -10,7 +10,7 @@ use super::fault::{of_code, of_concern};
 use super::queries::{Query, statements};
 use super::server::{Server, asked};
 use domicile_api::rights_targets::CollectionErasure;
-use domicile_erasure::connector::Limits;
+use domicile_erasure::connector::ConnectorLimits;
 use domicile_ledger::failure::TargetError;
 
 /// The number of documents that a server is expected to erase within one response timeout. Larger
@@ -35,7 +35,7 @@ impl Server {
         rule: &CollectionErasure,
         people: &[&Query],
         expected: u64,
-        limits: &Limits,
+        limits: &ConnectorLimits,
     ) -> Result<Cleared, TargetError> {
         let all = vec![statements(rule, people)];
         let all = self.clear(rule, all, expected, limits).await?;
@@ -55,7 +55,7 @@ impl Server {
         rule: &CollectionErasure,
         people: Vec<Vec<Document>>,
         expected: u64,
-        limits: &Limits,
+        limits: &ConnectorLimits,
     ) -> Result<Cleared, TargetError> {
         let name = &rule.collection;
         let (command, list, doing) = if let Some(list) = &rule.take_out {
@@ -77,7 +77,7 @@ impl Server {
         let times = u32::try_from(expected / AT_ONCE)
             .unwrap_or(u32::MAX)
             .saturating_add(1);
-        let limit = limits.answer.saturating_mul(times).min(limits.whole);
+        let limit = limits.response.saturating_mul(times).min(limits.operation);
         // The server's two timeouts, for the write and then for its replication, both expire before
         // the client's.
         let half = i64::try_from(limit.as_millis() * 2 / 5).unwrap_or(i64::MAX);

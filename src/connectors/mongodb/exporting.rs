@@ -9,9 +9,9 @@ use super::queries::Query;
 use super::reading::exactly;
 use super::server::{Server, asked};
 use domicile_api::rights_targets::CollectionErasure;
-use domicile_erasure::connector::Limits;
+use domicile_erasure::connector::ConnectorLimits;
 use domicile_erasure::export::ExportWriter;
-use domicile_erasure::plain::PIECE;
+use domicile_erasure::plain::CHUNK_SIZE;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 impl Server {
@@ -22,7 +22,7 @@ impl Server {
         rules: &[CollectionErasure],
         queries: &[Query],
         to: &mut dyn ExportWriter,
-        limits: &Limits,
+        limits: &ConnectorLimits,
     ) -> Result<Vec<u64>, TargetError> {
         let mut counts: Vec<u64> = Vec::with_capacity(rules.len());
         for (number, (rule, query)) in rules.iter().zip(queries).enumerate() {
@@ -53,7 +53,7 @@ impl Server {
         filter: Document,
         exported: u64,
         to: &mut dyn ExportWriter,
-        limits: &Limits,
+        limits: &ConnectorLimits,
     ) -> Result<u64, TargetError> {
         let doing = format!("read collection {}", rule.collection);
         let collection = self.database.collection::<Document>(&rule.collection);
@@ -62,9 +62,9 @@ impl Server {
             .collation(exactly())
             .read_concern(ReadConcern::majority())
             .into_future();
-        let mut found = asked(limits.answer, found, &doing).await?;
+        let mut found = asked(limits.response, found, &doing).await?;
         let mut count = 0;
-        while asked(limits.answer, found.advance(), &doing).await? {
+        while asked(limits.response, found.advance(), &doing).await? {
             let document = found.deserialize_current();
             let mut document = document.map_err(|e| failure(&e, &doing))?;
             if let Some(elements) = query.elements() {
@@ -75,12 +75,12 @@ impl Server {
             let (record, files) = record(&rule.collection, exported + count + 1, document);
             for file in files {
                 let field: Vec<&str> = file.field.iter().map(String::as_str).collect();
-                to.value_file(&rule.collection, &field, &file.name).await?;
-                for piece in file.bytes.chunks(PIECE) {
-                    to.bytes(piece).await?;
+                to.start_value_file(&rule.collection, &field, &file.name).await?;
+                for piece in file.bytes.chunks(CHUNK_SIZE) {
+                    to.write_bytes(piece).await?;
                 }
             }
-            to.record(&rule.collection, &record).await?;
+            to.write_record(&rule.collection, &record).await?;
             count += 1;
         }
         Ok(count)

@@ -8,7 +8,7 @@ use base64::prelude::BASE64_STANDARD;
 use mongodb::bson::{Binary, Bson, Document, spec::BinarySubtype};
 use serde_json::{Value, json};
 
-use domicile_erasure::plain::{PIECE, in_file, of_json};
+use domicile_erasure::plain::{CHUNK_SIZE, file_reference, parse_json_lossless};
 
 /// A long value that is exported as a file.
 #[derive(Debug, PartialEq, Eq)]
@@ -59,9 +59,9 @@ fn of(value: Bson, at: &str, files: &mut Files) -> Value {
         Bson::Double(number) if number.is_finite() => number.into(),
         Bson::Decimal128(number) => {
             let text = number.to_string();
-            of_json(&text).unwrap_or_else(|| text.into())
+            parse_json_lossless(&text).unwrap_or_else(|| text.into())
         }
-        Bson::String(text) if text.len() > PIECE => apart(text.into_bytes(), at, files),
+        Bson::String(text) if text.len() > CHUNK_SIZE => apart(text.into_bytes(), at, files),
         Bson::String(text) | Bson::Symbol(text) | Bson::JavaScriptCode(text) => text.into(),
         Bson::DateTime(time) => match time.try_to_rfc3339_string() {
             Ok(text) => text.into(),
@@ -79,7 +79,7 @@ fn bytes(binary: Binary, at: &str, files: &mut Files) -> Value {
     {
         return uuid.to_string().into();
     }
-    if binary.bytes.len() > PIECE {
+    if binary.bytes.len() > CHUNK_SIZE {
         return apart(binary.bytes, at, files);
     }
     json!({"base64": BASE64_STANDARD.encode(&binary.bytes)})
@@ -91,7 +91,7 @@ fn apart(bytes: Vec<u8>, at: &str, files: &mut Files) -> Value {
         field: Vec::new(),
         bytes,
     });
-    in_file(at)
+    file_reference(at)
 }
 
 #[cfg(test)]
@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn what_is_long_is_a_file() {
-        let (photo, story) = (vec![7; PIECE + 1], "é".repeat(PIECE));
+        let (photo, story) = (vec![7; CHUNK_SIZE + 1], "é".repeat(CHUNK_SIZE));
         let pages = [doc! {"story": &story}];
         let document = doc! {"_id": "a", "photo": binary(photo.clone()), "pages": pages};
         let (value, files) = record("people", 7, document);

@@ -34,7 +34,7 @@ use self::server::{Kept, Server, Standing};
 use self::validity::valid;
 use domicile_api::rights_targets::{CollectionErasure, IdentifierRequirements};
 use domicile_erasure::connector::{
-    Answer, Connector, Limits, Presence, Residue, Subject, residue_of, residue_or_assumed,
+    SubjectResults, Connector, ConnectorLimits, Presence, Residue, Subject, declared_residue, residue_or_default,
 };
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::needs::check_requirements;
@@ -55,7 +55,7 @@ pub struct MongoDb {
     rules: Vec<CollectionErasure>,
     requirements: IdentifierRequirements,
     residue: Option<Residue>,
-    limits: Limits,
+    limits: ConnectorLimits,
     eraser: Kept,
     prober: Kept,
 }
@@ -79,14 +79,14 @@ impl MongoDb {
         target: &Target,
         rules: &[CollectionErasure],
         credentials: &Path,
-        limits: Limits,
+        limits: ConnectorLimits,
     ) -> anyhow::Result<Self> {
         valid(rules)?;
         Ok(Self {
             credentials: credentials.join(&target.name),
             rules: rules.to_vec(),
             requirements: target.system.requirements(),
-            residue: residue_of(target),
+            residue: declared_residue(target),
             limits,
             eraser: Kept::default(),
             prober: Kept::default(),
@@ -127,12 +127,12 @@ impl MongoDb {
 
     fn reading(&self) -> Reading {
         Reading {
-            limit: self.limits.answer,
+            limit: self.limits.response,
             ..Reading::default()
         }
     }
 
-    async fn erase_all(&self, subjects: &[Subject<'_>]) -> Result<Answer<Evidence>, TargetError> {
+    async fn erase_all(&self, subjects: &[Subject<'_>]) -> Result<SubjectResults<Evidence>, TargetError> {
         let (server, _) = self.server(&self.eraser).await?;
         let mut people = self.people(subjects);
         let mut present: Vec<&mut Person> = people.iter_mut().flatten().collect();
@@ -199,7 +199,7 @@ impl MongoDb {
         &self,
         subjects: &[Subject<'_>],
         erased: &[Evidence],
-    ) -> Result<Answer<Presence>, TargetError> {
+    ) -> Result<SubjectResults<Presence>, TargetError> {
         let (server, standing) = self.server(&self.prober).await?;
         let mut people = self.people(subjects);
         let mut present: Vec<&mut Person> = people.iter_mut().flatten().collect();
@@ -221,7 +221,7 @@ impl MongoDb {
         }
         present.retain(|person| person.found.iter().all(|count| *count == 0));
         let absent = if present.is_empty() {
-            Presence::StillThere
+            Presence::Present
         } else {
             let queries: Vec<Vec<&Query>> = (0..self.rules.len())
                 .map(|number| by_rule(&present, number))
@@ -238,7 +238,7 @@ impl MongoDb {
         let answers = people.into_iter().map(|person| {
             let there = person?.found.iter().any(|count| *count > 0);
             Ok(if there {
-                Presence::StillThere
+                Presence::Present
             } else {
                 absent.clone()
             })
@@ -258,7 +258,7 @@ impl MongoDb {
         };
         said.insert("readFrom".into(), json!(from));
         said.insert("readAt".into(), json!(now));
-        let mut days = residue_or_assumed(self.residue, &mut said).days;
+        let mut days = residue_or_default(self.residue, &mut said).days;
         if self.residue.is_none() {
             days = days.max(standing.assumed_days());
         }
@@ -286,7 +286,7 @@ impl MongoDb {
         }
         Presence::Absent {
             evidence: Evidence(said),
-            bounded: Some(Residue { days }.until(now)),
+            residue_until: Some(Residue { days }.expires_at(now)),
         }
     }
 
@@ -328,17 +328,17 @@ impl Connector for MongoDb {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Answer<Evidence>, TargetError>> {
-        self.limits.in_time(self.erase_all(subjects)).boxed()
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        self.limits.with_timeout(self.erase_all(subjects)).boxed()
     }
 
     fn probe<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
-    ) -> BoxFuture<'a, Result<Answer<Presence>, TargetError>> {
+    ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
         self.limits
-            .in_time(self.probe_all(subjects, erased))
+            .with_timeout(self.probe_all(subjects, erased))
             .boxed()
     }
 
@@ -351,7 +351,7 @@ impl Connector for MongoDb {
     }
 
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
-        self.limits.in_time(self.look_at_rules()).boxed()
+        self.limits.with_timeout(self.look_at_rules()).boxed()
     }
 
     fn residue(&self) -> Option<Residue> {

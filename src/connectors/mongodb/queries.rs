@@ -8,7 +8,7 @@ use mongodb::bson::{Bson, Document, doc};
 use super::elements::{Conditions, Elements, one_of};
 use super::values::{has, values};
 use domicile_api::rights_targets::CollectionErasure;
-use domicile_erasure::needs::given_values;
+use domicile_erasure::needs::optional_values;
 use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::Identifiers;
 
@@ -31,7 +31,7 @@ impl Query {
     pub fn of(rule: &CollectionErasure, person: &Identifiers) -> Result<Self, TargetError> {
         let mut fields = Conditions::new();
         for (field, identifier) in &rule.fields {
-            let all = given_values(person, identifier)?.iter();
+            let all = optional_values(person, identifier)?.iter();
             fields.insert(field.clone(), all.flat_map(|value| values(value)).collect());
         }
         Ok(Self::with(rule, fields))

@@ -14,7 +14,7 @@ use mongodb::options::{Collation, ReadConcern, SelectionCriteria};
 use super::queries::{Query, any_of, by_fields, undone};
 use super::server::{Server, Standing, asked};
 use domicile_api::rights_targets::CollectionErasure;
-use domicile_erasure::connector::Limits;
+use domicile_erasure::connector::ConnectorLimits;
 use domicile_ledger::failure::TargetError;
 
 /// Selects the member to read from, and how fresh its data must be.
@@ -122,17 +122,17 @@ impl Server {
         rules: &[CollectionErasure],
         people: &[Vec<&Query>],
         standing: &Standing,
-        limits: &Limits,
+        limits: &ConnectorLimits,
     ) -> usize {
         let mut asked = Vec::with_capacity(standing.secondaries.len());
         for secondary in &standing.secondaries {
             let how = Reading {
                 secondary: Some(secondary.clone()),
                 after: standing.written,
-                limit: limits.standbys,
+                limit: limits.replication,
             };
             let shows = self.shows_none(rules, people, how);
-            asked.push(tokio::time::timeout(limits.standbys, shows).boxed());
+            asked.push(tokio::time::timeout(limits.replication, shows).boxed());
         }
         let shown = join_all(asked).await;
         shown

@@ -125,7 +125,7 @@ impl Server {
         of: &MongoDb,
     ) -> Result<bool, TargetError> {
         let collection = self.database.collection::<Document>(&rule.collection);
-        let limit = of.limits.standbys;
+        let limit = of.limits.replication;
         for filter in [doc! {}, found] {
             let any = filter.is_empty();
             let found = collection
@@ -149,7 +149,7 @@ impl Server {
         rule: &CollectionErasure,
         of: &MongoDb,
     ) -> Result<Option<Finding>, TargetError> {
-        let (name, limit) = (&rule.collection, of.limits.answer);
+        let (name, limit) = (&rule.collection, of.limits.response);
         let collection = self.database.collection::<Document>(name);
         let doing = "check the collection's indexes";
         let documents = asked(

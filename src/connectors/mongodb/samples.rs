@@ -12,7 +12,7 @@ use super::json::record;
 use super::server::{Server, asked};
 use crate::several::{Loss, any_kind, shared_list, takes_others, within};
 use domicile_api::rights_targets::CollectionErasure;
-use domicile_erasure::connector::Limits;
+use domicile_erasure::connector::ConnectorLimits;
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::Finding;
 
@@ -24,7 +24,7 @@ impl Server {
     pub async fn shared(
         &self,
         rule: &CollectionErasure,
-        limits: &Limits,
+        limits: &ConnectorLimits,
     ) -> Result<Vec<Finding>, TargetError> {
         let mut findings = Vec::new();
         for field in rule.fields.keys() {
@@ -48,7 +48,7 @@ impl Server {
     pub async fn any_kinds(
         &self,
         rule: &CollectionErasure,
-        limits: &Limits,
+        limits: &ConnectorLimits,
     ) -> Result<Vec<Finding>, TargetError> {
         let mut findings = Vec::new();
         for field in rule.fields.keys() {
@@ -66,7 +66,7 @@ impl Server {
         &self,
         rule: &CollectionErasure,
         field: &str,
-        limits: &Limits,
+        limits: &ConnectorLimits,
     ) -> Result<Vec<String>, TargetError> {
         let object = field.rsplit_once('.');
         let object = object.map_or("$$ROOT".to_owned(), |(object, _)| format!("${object}"));
@@ -95,7 +95,7 @@ impl Server {
         rule: &CollectionErasure,
         field: &str,
         order: i32,
-        limits: &Limits,
+        limits: &ConnectorLimits,
     ) -> Result<Vec<Document>, TargetError> {
         let ends = field.match_indices('.').map(|(end, _)| end);
         let lists = ends.chain([field.len()]);
@@ -115,14 +115,14 @@ impl Server {
         &self,
         rule: &CollectionErasure,
         pipeline: Vec<Document>,
-        limits: &Limits,
+        limits: &ConnectorLimits,
     ) -> Result<Vec<Document>, TargetError> {
         let collection = self.database.collection::<Document>(&rule.collection);
         let found = async {
-            let found = collection.aggregate(pipeline).max_time(limits.standbys);
+            let found = collection.aggregate(pipeline).max_time(limits.replication);
             found.await?.try_collect::<Vec<_>>().await
         };
-        match asked(limits.standbys, found, "sample documents").await {
+        match asked(limits.replication, found, "sample documents").await {
             Err(failure) if failure.reason == FailureReason::Timeout => Ok(Vec::new()),
             found => found,
         }

@@ -15,8 +15,8 @@ use tokio::sync::Mutex;
 
 use super::fault::failure;
 use domicile_api::rights_targets::files;
-use domicile_erasure::connector::{ASSUMED_DAYS, Limits};
-use domicile_erasure::credentials::url_and_authority;
+use domicile_erasure::connector::{DEFAULT_RESIDUE_DAYS, ConnectorLimits};
+use domicile_erasure::credentials::read_url_and_ca;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// The client of the previous operation, with its connection pool.
@@ -54,7 +54,7 @@ impl Standing {
     /// Returns the residue period to assume if the target does not set `residueDays`.
     #[must_use]
     pub fn assumed_days(&self) -> u32 {
-        if self.atlas { ATLAS_DAYS } else { ASSUMED_DAYS }
+        if self.atlas { ATLAS_DAYS } else { DEFAULT_RESIDUE_DAYS }
     }
 }
 
@@ -80,8 +80,8 @@ pub async fn asked<T>(
 impl Server {
     /// Returns the cached client if the credentials are unchanged, or else creates and caches a new
     /// one.
-    pub async fn open(folder: &Path, kept: &Kept, limits: &Limits) -> Result<Self, TargetError> {
-        let (url, authority) = url_and_authority(folder)?;
+    pub async fn open(folder: &Path, kept: &Kept, limits: &ConnectorLimits) -> Result<Self, TargetError> {
+        let (url, authority) = read_url_and_ca(folder)?;
         let mut kept = kept.lock().await;
         if let Some(server) = &*kept
             && server.url == url
@@ -148,10 +148,10 @@ impl Server {
     }
 
     /// Runs `hello` and returns the topology. Fails if the server is not a writable primary.
-    pub async fn standing(&self, limits: &Limits) -> Result<Standing, TargetError> {
+    pub async fn standing(&self, limits: &ConnectorLimits) -> Result<Standing, TargetError> {
         let ask = || {
             let hello = self.database.run_command(doc! {"hello": 1}).into_future();
-            asked(limits.answer, hello, "run the hello command")
+            asked(limits.response, hello, "run the hello command")
         };
         let mut answer = ask().await;
         // Retry once, because the server may have restarted since the pooled connection was last
@@ -171,7 +171,7 @@ impl Server {
 
     /// Returns the oplog window in days, or `None` if there is no oplog or the user may not read
     /// it.
-    pub async fn oplog_days(&self, limits: &Limits) -> Result<Option<u32>, TargetError> {
+    pub async fn oplog_days(&self, limits: &ConnectorLimits) -> Result<Option<u32>, TargetError> {
         if self.oplog_refused.load(Ordering::Relaxed) {
             return Ok(None);
         }
@@ -182,7 +182,7 @@ impl Server {
             .sort(doc! {"$natural": 1})
             .projection(doc! {"ts": 1})
             .into_future();
-        let first = asked(limits.answer, first, "read the oplog").await;
+        let first = asked(limits.response, first, "read the oplog").await;
         match first {
             Err(failure) if failure.reason == FailureReason::Refused => {
                 self.oplog_refused.store(true, Ordering::Relaxed);

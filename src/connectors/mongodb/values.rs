@@ -9,7 +9,7 @@ use std::str::FromStr as _;
 use mongodb::bson::{Binary, Bson, Decimal128, Uuid, oid::ObjectId, uuid::UuidRepresentation};
 
 use crate::templates::spellings;
-use domicile_erasure::plain::same_number;
+use domicile_erasure::plain::is_same_number;
 use domicile_ledger::spelling::trim;
 
 /// The precision of Decimal128.
@@ -77,7 +77,7 @@ pub fn has(found: &Bson, wanted: &[Bson]) -> bool {
                 Bson::Decimal128(number) => Some(number.to_string()),
                 _ => None,
             });
-            numbers.any(|number| same_number(&number, &found))
+            numbers.any(|number| is_same_number(&number, &found))
         }
         found => wanted.contains(found),
     }

@@ -9,11 +9,12 @@ use mysql_async::Value;
 
 use super::columns::Kind;
 use domicile_api::table_name;
-use domicile_erasure::rule_graph::{Key, OnDelete};
+use domicile_erasure::rule_graph::{KeyConstraint, OnDelete};
 
 #[derive(Clone, Debug, Default)]
 pub struct Table {
-    /// The ID by which a [`Key`] refers to this table. It is valid only within one [`Catalog`].
+    /// The ID by which a [`KeyConstraint`] refers to this table. It is valid only within one
+    /// [`Catalog`].
     pub number: u32,
     /// `BASE TABLE`, `VIEW` or `SYSTEM VERSIONED`.
     pub kind: String,
@@ -66,7 +67,7 @@ pub type Name = (String, String);
 pub struct Catalogue {
     pub tables: BTreeMap<Name, Table>,
     /// The primary keys of `tables`, and the foreign keys of all tables in their databases.
-    pub keys: Vec<Key>,
+    pub keys: Vec<KeyConstraint>,
 }
 
 const TABLES: &str =
@@ -186,7 +187,7 @@ impl Catalogue {
             let referenced = parts.iter().map(|(_, _, column)| column.clone()).collect();
             let columns: Vec<String> = parts.into_iter().map(|(_, column, _)| column).collect();
             let numbered = auto_increment.get(&name).filter(|c| columns.contains(c));
-            seen.keys.push(Key {
+            seen.keys.push(KeyConstraint {
                 auto_increment: Vec::from_iter(numbered.cloned()),
                 table_name: table_name::join(database, &name.0, &name.1),
                 parent_name: table_name::join(database, &other.0, &other.1),
@@ -194,7 +195,7 @@ impl Catalogue {
                 table: number(name),
                 columns,
                 refers_to: (!other.1.is_empty()).then(|| (number(other), referenced)),
-                ..Key::default()
+                ..KeyConstraint::default()
             });
         }
         seen

@@ -10,9 +10,9 @@ use super::catalogue::{Catalogue, Name};
 use super::connection::Connection;
 use super::rules::{Rule, name};
 use domicile_api::rights_targets::TableErasure;
-use domicile_erasure::along::either_end;
-use domicile_erasure::connector::ASSUMED_DAYS;
-use domicile_erasure::kinds::{kind_column, unsaid};
+use domicile_erasure::along::multi_party_warnings;
+use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
+use domicile_erasure::kinds::{discriminator_column, missing_filter_finding};
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::{Finding, Severity};
 
@@ -50,7 +50,7 @@ impl MySql {
                 Severity::Advice,
                 format!(
                     "deleted rows remain in the server's files and backups for some time. Set residueDays to the number of days that \
-                     they remain. Without residueDays, Domicile assumes {ASSUMED_DAYS} days"
+                     they remain. Without residueDays, Domicile assumes {DEFAULT_RESIDUE_DAYS} days"
                 ),
             ));
         }
@@ -73,15 +73,15 @@ impl MySql {
             for column in by.filter(|column| !refers.contains(column)) {
                 let mut names: Vec<&str> = table.columns.keys().map(String::as_str).collect();
                 names.sort_unstable();
-                if let Some(kind) = kind_column(column, names)
+                if let Some(kind) = discriminator_column(column, names)
                     && !rule.only.contains_key(kind)
                     && !rule.columns.contains_key(kind)
                 {
-                    findings.push(unsaid(&rule.table, column, kind));
+                    findings.push(missing_filter_finding(&rule.table, column, kind));
                 }
             }
         }
-        let advice = either_end(&self.rules).into_iter();
+        let advice = multi_party_warnings(&self.rules).into_iter();
         findings.extend(advice.map(|words| Finding::new(Severity::Advice, words)));
         findings
     }
@@ -140,7 +140,7 @@ async fn cannot_compare(
         "check for REGEXP_REPLACE support",
     );
     match tried.await {
-        Err(fault) if fault.broken => Err(fault.failure),
+        Err(fault) if fault.connection_broken => Err(fault.failure),
         Err(_) => {
             let words = "the server cannot normalize phone numbers for comparison, which requires REGEXP_REPLACE (MySQL 8.0 or later): \
                          store the numbers in one format, and remove the column from `compare`";

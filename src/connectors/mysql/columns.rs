@@ -8,7 +8,7 @@ use mysql_async::Value;
 
 use super::quote;
 use domicile_api::rights_targets::{Comparison, ComparisonMode};
-use domicile_erasure::written::{numeric, spellings, uuid};
+use domicile_erasure::written::{normalize_numeric, search_spellings, parse_uuid};
 use domicile_ledger::spelling::trim;
 
 /// Value lists are padded to one of these lengths, because each distinct length is another
@@ -72,7 +72,7 @@ impl Kind {
                 number.map(|n| n.to_string()).into_iter().collect()
             }
             Self::Decimal { digits, scale } => {
-                let number = numeric(trimmed).map(|n| shortest(&n));
+                let number = normalize_numeric(trimmed).map(|n| shortest(&n));
                 let fits = |n: &String| {
                     let (whole, fraction) = n.split_once('.').unwrap_or((n.as_str(), ""));
                     let whole = whole.trim_start_matches(['-', '0']);
@@ -81,8 +81,8 @@ impl Kind {
                 number.filter(fits).into_iter().collect()
             }
             Self::Text { .. } => vec![identifier.to_owned()],
-            Self::Uuid => uuid(trimmed).map(|u| u.to_string()).into_iter().collect(),
-            Self::UuidBytes => uuid(trimmed).map_or_else(Vec::new, |uuid| {
+            Self::Uuid => parse_uuid(trimmed).map(|u| u.to_string()).into_iter().collect(),
+            Self::UuidBytes => parse_uuid(trimmed).map_or_else(Vec::new, |uuid| {
                 let digits = uuid.simple().to_string().to_uppercase();
                 // The byte order of `UUID_TO_BIN(..., 1)`, which swaps the time fields so that an
                 // index is ordered by time.
@@ -117,7 +117,7 @@ impl Kind {
             Value::Bytes(bytes) => {
                 let text = std::str::from_utf8(bytes).ok()?;
                 match self {
-                    Self::Decimal { .. } => Some(shortest(&numeric(text)?)),
+                    Self::Decimal { .. } => Some(shortest(&normalize_numeric(text)?)),
                     _ => Some(text.to_owned()),
                 }
             }
@@ -195,7 +195,7 @@ impl Comparing {
     #[must_use]
     pub fn values(&self, identifier: &str) -> Vec<String> {
         let is_text = self.kind.is_text();
-        let spellings = spellings(self.like, is_text, self.country.as_deref(), identifier);
+        let spellings = search_spellings(self.like, is_text, self.country.as_deref(), identifier);
         let exact = self.like == ComparisonMode::Exact && !is_text && self.kind != Kind::UuidBytes;
         let written = spellings.iter().flat_map(|s| self.kind.written(s));
         let written = written.filter(|w| !exact || w.eq_ignore_ascii_case(identifier));

@@ -13,9 +13,9 @@ use mysql_async::{Conn, Params, Row, Value};
 use super::address::options;
 use super::catalogue::{Catalogue, ForeignKeyRows, Name, questions};
 use super::fault::{fault, late};
-use domicile_erasure::connector::Limits;
-use domicile_erasure::credentials::url_and_authority;
-use domicile_erasure::halving::Fault;
+use domicile_erasure::connector::ConnectorLimits;
+use domicile_erasure::credentials::read_url_and_ca;
+use domicile_erasure::halving::ConnectorError;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Selects UTC, enables foreign key checks, lifts row limits, and makes the server reject values
@@ -129,8 +129,8 @@ impl Server {
 impl Connection {
     /// Reads the credentials, connects and sets up the session. `program_name` is sent as a
     /// connection attribute.
-    pub async fn open(credentials: &Path, limits: &Limits, name: &str) -> Result<Self, TargetError> {
-        let (url, authority) = url_and_authority(credentials)?;
+    pub async fn open(credentials: &Path, limits: &ConnectorLimits, name: &str) -> Result<Self, TargetError> {
+        let (url, authority) = read_url_and_ca(credentials)?;
         let (options, database) = options(&url, authority, name)?;
         let doing = "connect to the server";
         let conn = tokio::time::timeout(limits.connect, Conn::new(options)).await;
@@ -142,7 +142,7 @@ impl Connection {
         let mut connection = Self {
             conn: conn.map_err(|e| fault(&e, doing).failure)?,
             database,
-            answer: limits.answer,
+            answer: limits.response,
         };
         for sql in [
             "SET NAMES utf8mb4",
@@ -155,13 +155,13 @@ impl Connection {
     }
 
     /// Executes a statement that has no parameters, and discards its result.
-    pub async fn run(&mut self, sql: &str, doing: &str) -> Result<(), Fault> {
+    pub async fn run(&mut self, sql: &str, doing: &str) -> Result<(), ConnectorError> {
         let answer = tokio::time::timeout(self.answer, self.conn.query_drop(sql)).await;
         let answer = answer.map_err(|_| late(doing, self.answer))?;
         answer.map_err(|e| fault(&e, doing))
     }
 
-    pub async fn server(&mut self) -> Result<Server, Fault> {
+    pub async fn server(&mut self) -> Result<Server, ConnectorError> {
         let doing = "read the server variables";
         let asked = self.conn.query::<(String, String), _>(SERVER);
         let asked = tokio::time::timeout(self.answer, asked).await;
@@ -172,7 +172,7 @@ impl Connection {
     }
 
     /// Begins an erasure transaction that waits at most `lock_timeout` for each lock.
-    pub async fn begin(&mut self, server: &Server, lock: Duration) -> Result<(), Fault> {
+    pub async fn begin(&mut self, server: &Server, lock: Duration) -> Result<(), ConnectorError> {
         let doing = "begin a transaction";
         // The server takes whole seconds, with a minimum of one.
         let seconds = lock.as_secs_f32().ceil().max(1.0);
@@ -193,7 +193,7 @@ impl Connection {
         &mut self,
         names: &[Name],
         foreign_keys: &ForeignKeyRows,
-    ) -> Result<Catalogue, Fault> {
+    ) -> Result<Catalogue, ConnectorError> {
         let (questions, parameters) = questions(names);
         let mut answers: [Vec<Vec<Value>>; 4] = Default::default();
         for (question, rows) in questions.iter().zip(&mut answers) {
@@ -208,7 +208,7 @@ impl Connection {
         &mut self,
         sql: &str,
         parameters: Vec<Value>,
-    ) -> Result<Vec<Vec<Value>>, Fault> {
+    ) -> Result<Vec<Vec<Value>>, ConnectorError> {
         let mut rows = Vec::new();
         let take = |row: Row| {
             rows.push(row.unwrap());
@@ -234,7 +234,7 @@ impl Connection {
         within: Duration,
         doing: &str,
         mut take: impl FnMut(Row) -> bool + Send,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ConnectorError> {
         let conn = &mut self.conn;
         let read = async move {
             let mut rows = conn.exec_iter(sql, positional(parameters)).await?;
@@ -257,7 +257,7 @@ impl Connection {
         parameters: Vec<Value>,
         within: Duration,
         doing: &str,
-    ) -> Result<u64, Fault> {
+    ) -> Result<u64, ConnectorError> {
         let changed = self.conn.exec_drop(sql, positional(parameters));
         let changed = tokio::time::timeout(within, changed).await;
         changed

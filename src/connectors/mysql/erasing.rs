@@ -20,9 +20,9 @@ use super::finding::{Asked, row_name, searches};
 use super::rules::{Rule, order};
 use super::shared_rows::Locking;
 use super::{BATCH, MySql, quote};
-use domicile_erasure::connector::{Answer, Subject};
-use domicile_erasure::halving::{Fault, Halving, Person};
-use domicile_erasure::joins::SHARED_ROWS_KEPT;
+use domicile_erasure::connector::{SubjectResults, Subject};
+use domicile_erasure::halving::{ConnectorError, BatchBisection, BatchItem};
+use domicile_erasure::joins::SHARED_ROWS_KEPT_KEY;
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::{Evidence, Identifiers};
 
@@ -53,9 +53,9 @@ impl MySql {
     pub(super) async fn erase_all(
         &self,
         subjects: &[Subject<'_>],
-    ) -> Result<Answer<Evidence>, TargetError> {
+    ) -> Result<SubjectResults<Evidence>, TargetError> {
         let (people, answers) = self.people(subjects);
-        let mut halving = Halving::new(&people, answers, BATCH, &self.limits);
+        let mut halving = BatchBisection::new(&people, answers, BATCH, &self.limits);
         while let Some((batch, lock)) = halving.next_batch() {
             let mut slot = self.eraser.lock().await;
             let erased = loop {
@@ -71,20 +71,20 @@ impl MySql {
                 }
             };
             drop(slot);
-            halving.ended(batch, erased)?;
+            halving.record_result(batch, erased)?;
         }
-        Ok(halving.answers())
+        Ok(halving.into_results())
     }
 
     /// Erases a batch of data subjects from all tables in one transaction.
     async fn erase_batch(
         &self,
         connection: &mut Connection,
-        people: &[Person<'_>],
+        people: &[BatchItem<'_>],
         lock: std::time::Duration,
-    ) -> Result<Vec<Evidence>, Fault> {
+    ) -> Result<Vec<Evidence>, ConnectorError> {
         let server = connection.server().await?;
-        server.refuse_replica().map_err(Fault::whole)?;
+        server.refuse_replica().map_err(ConnectorError::for_batch)?;
         connection.begin(&server, lock).await?;
         let (rules, seen) = self.look(connection).await?;
         let mut asked = Asked::new(&rules, people);
@@ -95,7 +95,7 @@ impl MySql {
         for places in order(&rules, &seen) {
             let table = places.first().and_then(|at| rules.get(*at));
             let itself = table.map(|rule| rule.number);
-            let refers = |key: &domicile_erasure::rule_graph::Key| {
+            let refers = |key: &domicile_erasure::rule_graph::KeyConstraint| {
                 let to = key.refers_to.as_ref().map(|(table, _)| *table);
                 Some(key.table) == itself && to == itself
             };
@@ -109,8 +109,8 @@ impl MySql {
         }
         let committed = connection.run("COMMIT", "commit the erasure").await;
         committed.map_err(|fault| {
-            if fault.broken {
-                fault.perhaps_done()
+            if fault.connection_broken {
+                fault.mark_maybe_applied()
             } else {
                 fault
             }
@@ -130,7 +130,7 @@ impl MySql {
         connection: &mut Connection,
         table: &Table<'_>,
         counts: &mut Counts,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ConnectorError> {
         let Some(rule) = table.places.first().and_then(|at| table.rules.get(*at)) else {
             return Ok(());
         };
@@ -146,7 +146,7 @@ impl MySql {
                      because the table has several rules and at least one of them sets clearColumns. Erase these rows manually",
                     rule.name
                 );
-                return Err(Fault::of_one(TargetError::new(FailureReason::Refused, words)));
+                return Err(ConnectorError::for_subject(TargetError::new(FailureReason::Refused, words)));
             }
             for Change { sql, keys, most } in table.changes(rule, &found) {
                 let changed = connection.change(&sql, keys, self.patience(), &doing);
@@ -156,7 +156,7 @@ impl MySql {
                          see the whole primary key. Grant SELECT on the table instead of on individual columns",
                         rule.name
                     );
-                    return Err(Fault::whole(TargetError::new(FailureReason::Refused, words)));
+                    return Err(ConnectorError::for_batch(TargetError::new(FailureReason::Refused, words)));
                 }
             }
             for hit in found.values() {
@@ -167,8 +167,8 @@ impl MySql {
             if !full {
                 return Ok(());
             }
-            if begun.elapsed() > self.limits.whole {
-                return Err(late(&doing, self.limits.whole));
+            if begun.elapsed() > self.limits.operation {
+                return Err(late(&doing, self.limits.operation));
             }
         }
     }
@@ -212,7 +212,7 @@ impl<'r> Table<'r> {
         rule: &Rule,
         patience: std::time::Duration,
         doing: &str,
-    ) -> Result<(Found, bool), Fault> {
+    ) -> Result<(Found, bool), ConnectorError> {
         let key = rule.selected_key("t0");
         let (mut found, mut full) = (Found::new(), false);
         for (at, rule) in self.own() {
@@ -351,7 +351,7 @@ pub(super) fn these(key: &[(String, Kind)], rows: &[&[Value]], table: &str) -> P
 fn evidence(
     rules: &[Rule],
     asked: &Asked,
-    people: &[Person<'_>],
+    people: &[BatchItem<'_>],
     counts: &Counts,
     shared: &BTreeSet<(usize, usize)>,
     server: &str,
@@ -386,7 +386,7 @@ fn evidence(
             .filter_map(|(at, _)| Some(&rules.get(*at)?.name))
             .collect();
         if !shared.is_empty() {
-            said.insert(SHARED_ROWS_KEPT.into(), json!(shared));
+            said.insert(SHARED_ROWS_KEPT_KEY.into(), json!(shared));
         }
         if !cant.is_empty() {
             // The column types of these tables cannot hold the identifier.

@@ -24,8 +24,8 @@ use super::shared_rows::Locking;
 use super::{MySql, quote};
 use domicile_erasure::connector::Subject;
 use domicile_erasure::export::ExportWriter;
-use domicile_erasure::halving::Fault;
-use domicile_erasure::plain::{self, PIECE};
+use domicile_erasure::halving::ConnectorError;
+use domicile_erasure::plain::{self, CHUNK_SIZE};
 use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::Evidence;
 
@@ -39,32 +39,32 @@ impl MySql {
         to: &mut dyn ExportWriter,
     ) -> Result<Evidence, TargetError> {
         let all = Box::pin(self.export_tables(subject, to));
-        let done = tokio::time::timeout(self.limits.whole, all).await;
+        let done = tokio::time::timeout(self.limits.operation, all).await;
         let action = "export the data subject's rows";
-        let done = done.unwrap_or_else(|_| Err(late(action, self.limits.whole)));
+        let done = done.unwrap_or_else(|_| Err(late(action, self.limits.operation)));
         done.map_err(|fault| fault.failure)
     }
 
-    async fn open(&self) -> Result<Connection, Fault> {
+    async fn open(&self) -> Result<Connection, ConnectorError> {
         let name = "domicile-rights-exporter";
         let opening = Connection::open(&self.credentials, &self.limits, name).await;
-        opening.map_err(Fault::whole)
+        opening.map_err(ConnectorError::for_batch)
     }
 
     async fn export_tables(
         &self,
         subject: Subject<'_>,
         to: &mut dyn ExportWriter,
-    ) -> Result<Evidence, Fault> {
+    ) -> Result<Evidence, ConnectorError> {
         let subjects = [subject];
         let (people, mut answers) = self.people::<()>(&subjects);
         if let Some(Err(failure)) = answers.pop().flatten() {
-            return Err(Fault::whole(failure));
+            return Err(ConnectorError::for_batch(failure));
         }
         // One connection streams the rows, while the other reads their long values.
         let (mut rows, mut values) = (self.open().await?, self.open().await?);
         let server = rows.server().await?;
-        server.refuse_replica().map_err(Fault::whole)?;
+        server.refuse_replica().map_err(ConnectorError::for_batch)?;
         let (rules, seen) = self.resolve(&mut rows, Duration::ZERO, Vec::new()).await?;
         let (rules, seen, cascades) = self
             .add_cascades(&mut rows, rules, seen, |_| BTreeSet::new())
@@ -127,7 +127,7 @@ impl MySql {
         only: Option<&Rule>,
         table: &mut Table<'_>,
         to: &mut dyn ExportWriter,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ConnectorError> {
         let shown =
             |name: &str| only.is_none_or(|rule| rule.clears.iter().any(|c| c.column == name));
         let columns: Vec<(String, Column)> = table.columns.clone();
@@ -218,7 +218,7 @@ fn plain_value(column: &Column, value: &Sql) -> Value {
 
 /// Parses a number or other JSON, but keeps it as a string if parsing would change it.
 fn number(text: &str) -> Value {
-    plain::of_json(text).unwrap_or_else(|| text.into())
+    plain::parse_json_lossless(text).unwrap_or_else(|| text.into())
 }
 
 /// Converts `2024-05-01 12:00:00` to `2024-05-01T12:00:00`. Appends `Z` for `TIMESTAMP` columns,
@@ -257,7 +257,7 @@ impl Table<'_> {
         values: &[Sql],
         to: &mut dyn ExportWriter,
         patience: Duration,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ConnectorError> {
         if !self.known.insert(row_name(&key)) {
             return Ok(());
         }
@@ -271,11 +271,11 @@ impl Table<'_> {
             let here = value.first().unwrap_or(&Sql::NULL);
             let plain = if length > LONGEST {
                 let file = format!("{}/{}/{name}", self.rule.name, self.rows + 1);
-                to.value_file(&self.rule.name, &[name.as_str()], &file)
+                to.start_value_file(&self.rule.name, &[name.as_str()], &file)
                     .await
-                    .map_err(Fault::whole)?;
+                    .map_err(ConnectorError::for_batch)?;
                 self.hand_on(name, column, &key, to, patience).await?;
-                plain::in_file(&file)
+                plain::file_reference(&file)
             } else {
                 plain_value(column, here)
             };
@@ -283,8 +283,8 @@ impl Table<'_> {
         }
         self.rows += 1;
         let record = Value::Object(record);
-        let taken = to.record(&self.rule.name, &record).await;
-        taken.map_err(Fault::whole)
+        let taken = to.write_record(&self.rule.name, &record).await;
+        taken.map_err(ConnectorError::for_batch)
     }
 
     /// Exports a long value in chunks.
@@ -295,14 +295,14 @@ impl Table<'_> {
         key: &[Sql],
         to: &mut dyn ExportWriter,
         patience: Duration,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ConnectorError> {
         let value = match column.kind {
             Kind::Bytes => quote(name),
             _ => format!("CAST(CONVERT({} USING utf8mb4) AS BINARY)", quote(name)),
         };
         let (which, keys) = these(&self.rule.key, &[key], "");
         let sql = format!(
-            "SELECT SUBSTRING({value}, ?, {PIECE}) FROM {} WHERE {which}",
+            "SELECT SUBSTRING({value}, ?, {CHUNK_SIZE}) FROM {} WHERE {which}",
             self.rule.table
         );
         let mut from = 1;
@@ -322,7 +322,7 @@ impl Table<'_> {
                 return Ok(());
             }
             from += piece.len();
-            to.bytes(&piece).await.map_err(Fault::whole)?;
+            to.write_bytes(&piece).await.map_err(ConnectorError::for_batch)?;
         }
     }
 }

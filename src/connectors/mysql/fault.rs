@@ -8,41 +8,41 @@ use std::time::Duration;
 use mysql_async::{DriverError, Error, ServerError};
 
 use domicile_buckets::tls::{CA_FROM_REMEDY, tls_failure};
-use domicile_erasure::halving::Fault;
+use domicile_erasure::halving::ConnectorError;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Converts a driver error. `action` completes the phrase "failed to ...".
 #[must_use]
-pub fn fault(error: &Error, doing: &str) -> Fault {
+pub fn fault(error: &Error, doing: &str) -> ConnectorError {
     let Error::Server(server) = error else {
-        return Fault {
+        return ConnectorError {
             failure: of_connection(error, doing),
-            whole: true,
-            broken: true,
+            affects_all: true,
+            connection_broken: true,
         };
     };
     let (reason, whole, words) = meaning(server);
     let code = server.code;
-    Fault {
+    ConnectorError {
         failure: TargetError::new(
             reason,
             format!("failed to {doing} (MySQL error {code}): {words}"),
         ),
-        whole,
+        affects_all: whole,
         // The server is shutting down, or the connection was killed.
-        broken: matches!(code, 1053 | 1077 | 1079 | 1927 | 3169),
+        connection_broken: matches!(code, 1053 | 1077 | 1079 | 1927 | 3169),
     }
 }
 
 /// Returns the error for a timed-out statement. The connection is then in an unknown state and
 /// cannot be reused.
 #[must_use]
-pub fn late(doing: &str, timeout: Duration) -> Fault {
+pub fn late(doing: &str, timeout: Duration) -> ConnectorError {
     let words = format!("failed to {doing}: timed out after {timeout:?} waiting for MySQL");
-    Fault {
+    ConnectorError {
         failure: TargetError::new(FailureReason::Timeout, words),
-        whole: true,
-        broken: true,
+        affects_all: true,
+        connection_broken: true,
     }
 }
 
@@ -171,7 +171,7 @@ fn names(message: &str) -> Option<(&str, &str)> {
 mod tests {
     use super::*;
 
-    fn understood(code: u16, message: &str) -> Fault {
+    fn understood(code: u16, message: &str) -> ConnectorError {
         let server = ServerError {
             code,
             message: message.into(),
@@ -185,7 +185,7 @@ mod tests {
         let message = "Cannot delete or update a parent row: a foreign key constraint fails (`shop`.`booking`, CONSTRAINT \
                        `whose` FOREIGN KEY (`customer_id`) REFERENCES `customer` (`id`))";
         let fault = understood(1451, message);
-        assert!(!fault.whole && !fault.broken);
+        assert!(!fault.affects_all && !fault.connection_broken);
         let detail = fault.failure.detail;
         assert!(
             detail.starts_with(
@@ -200,8 +200,8 @@ mod tests {
 
     #[test]
     fn what_concerns_everybody_is_told_apart() {
-        assert!(understood(1290, "").whole);
-        assert!(!understood(1205, "").whole);
-        assert!(understood(1927, "").broken);
+        assert!(understood(1290, "").affects_all);
+        assert!(!understood(1205, "").affects_all);
+        assert!(understood(1927, "").connection_broken);
     }
 }

@@ -12,7 +12,7 @@ use super::clearing::{Clear, Piece};
 use super::erasing::these;
 use super::quote;
 use super::rules::{Column, Rule};
-use domicile_erasure::halving::Person;
+use domicile_erasure::halving::BatchItem;
 
 /// The values that one rule's identifier columns may hold for a batch of data subjects.
 #[derive(Default)]
@@ -46,7 +46,7 @@ pub struct Asked {
 impl Asked {
     /// Builds the criteria for `batch`. Data subjects are identified by their index in it.
     #[must_use]
-    pub fn new(rules: &[Rule], people: &[Person<'_>]) -> Self {
+    pub fn new(rules: &[Rule], people: &[BatchItem<'_>]) -> Self {
         let by_rule = rules.iter().map(|rule| {
             let mut source = Source {
                 values: vec![Vec::new(); rule.columns.len()],
@@ -87,7 +87,7 @@ impl Asked {
 
 /// Returns the Cartesian product of a data subject's candidate values for `columns`. Without
 /// columns, that is one empty combination.
-fn combinations(columns: &[Column], person: &Person<'_>) -> Vec<Vec<String>> {
+fn combinations(columns: &[Column], person: &BatchItem<'_>) -> Vec<Vec<String>> {
     let mut all = vec![Vec::with_capacity(columns.len())];
     for column in columns {
         let identifiers = person.subject.identifiers.values(&column.identifier);
@@ -228,7 +228,7 @@ impl Search<'_> {
             self.collected.insert(tree.rule);
             return Some(name);
         }
-        for key in &rule.exclusions.unset_keys {
+        for key in &rule.exclusions.null_keys {
             // A foreign key refers to nothing as soon as one of its columns is NULL.
             let nulls: Vec<String> = key
                 .iter()
@@ -257,7 +257,7 @@ impl Search<'_> {
         }
         for (way, branch) in rule.follows.iter().zip(&tree.branches) {
             let other = self.add(branch)?;
-            for (column, referenced) in &way.links {
+            for (column, referenced) in &way.column_pairs {
                 let (column, referenced) = (quote(column), quote(referenced));
                 self.conditions
                     .push(format!("{name}.{column} = {other}.{referenced}"));
@@ -369,7 +369,7 @@ mod tests {
         });
         let follows = follows.iter().map(|(rules, column)| Join {
             rules: rules.to_vec(),
-            links: vec![((*column).to_owned(), "id".to_owned())],
+            column_pairs: vec![((*column).to_owned(), "id".to_owned())],
         });
         Rule {
             name: table.into(),
@@ -395,11 +395,11 @@ mod tests {
         let people = identifiers
             .iter()
             .enumerate()
-            .map(|(place, identifiers)| Person {
-                place,
+            .map(|(place, identifiers)| BatchItem {
+                index: place,
                 subject: Subject { identifiers },
             });
-        let people: Vec<Person<'_>> = people.collect();
+        let people: Vec<BatchItem<'_>> = people.collect();
         let asked = Asked::new(&rules, &people);
         let search = searches(&rules, &asked, 1).remove(0);
         let (sql, parameters) = search.select(&["t0.`id`".into()], &[]);
@@ -428,7 +428,7 @@ mod tests {
         let subject = Subject {
             identifiers: &identifiers,
         };
-        let asked = Asked::new(&rules, &[Person { place: 0, subject }]);
+        let asked = Asked::new(&rules, &[BatchItem { index: 0, subject }]);
         assert_eq!(searches(&rules, &asked, 2).len(), 2);
     }
 }

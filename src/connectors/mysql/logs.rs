@@ -8,7 +8,7 @@ use mysql_async::prelude::Queryable as _;
 use super::connection::{Connection, Server};
 use super::fault::{fault, late};
 use super::legacy_text;
-use domicile_erasure::halving::Fault;
+use domicile_erasure::halving::ConnectorError;
 use domicile_ledger::model::{Finding, Severity};
 
 /// The rotation interval to assume if it cannot be observed. It is also the minimum while there is
@@ -164,7 +164,7 @@ impl Logs {
 
 impl Connection {
     /// Queries the server's status and derives the binary log retention.
-    pub async fn logs(&mut self, server: &Server) -> Result<Logs, Fault> {
+    pub async fn logs(&mut self, server: &Server) -> Result<Logs, ConnectorError> {
         if server.log_days().is_none() {
             return Ok(Logs::None);
         }

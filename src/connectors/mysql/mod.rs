@@ -41,10 +41,10 @@ use self::rules::{Rule, name, understand};
 use domicile_api::rights_targets::{IdentifierRequirements, TableErasure};
 use domicile_api::table_name;
 use domicile_erasure::connector::{
-    Answer, Connector, Limits, Presence, Residue, Subject, residue_of,
+    SubjectResults, Connector, ConnectorLimits, Presence, Residue, Subject, declared_residue,
 };
 use domicile_erasure::export::{ExportWriter, TableColumns};
-use domicile_erasure::halving::{Answers, Fault, Person, sort_out};
+use domicile_erasure::halving::{PendingResults, ConnectorError, BatchItem, validate_subjects};
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::Target;
@@ -62,7 +62,7 @@ pub struct MySql {
     /// The names of the identifiers that each rule uses.
     needs: Vec<Vec<String>>,
     residue: Option<Residue>,
-    limits: Limits,
+    limits: ConnectorLimits,
     eraser: Mutex<Option<Connection>>,
     prober: Mutex<Option<Connection>>,
     /// The foreign keys of all tables of the listed databases, and when they were read.
@@ -89,14 +89,14 @@ impl MySql {
         target: &Target,
         rules: &[TableErasure],
         credentials: &Path,
-        limits: Limits,
+        limits: ConnectorLimits,
     ) -> Self {
         Self {
             credentials: credentials.join(&target.name),
             rules: rules.to_vec(),
             requirements: target.system.requirements(),
             needs: target.system.needs(),
-            residue: residue_of(target),
+            residue: declared_residue(target),
             limits,
             eraser: Mutex::new(None),
             prober: Mutex::new(None),
@@ -104,8 +104,8 @@ impl MySql {
         }
     }
 
-    fn people<'a, T>(&self, subjects: &'a [Subject<'a>]) -> (Vec<Person<'a>>, Answers<T>) {
-        sort_out(subjects, &self.requirements, &self.needs)
+    fn people<'a, T>(&self, subjects: &'a [Subject<'a>]) -> (Vec<BatchItem<'a>>, PendingResults<T>) {
+        validate_subjects(subjects, &self.requirements, &self.needs)
     }
 
     /// Takes the cached connection out of `slot`, or opens a new one. Also returns whether the
@@ -117,12 +117,12 @@ impl MySql {
         &self,
         slot: &mut Option<Connection>,
         name: &str,
-    ) -> Result<(Connection, bool), Fault> {
+    ) -> Result<(Connection, bool), ConnectorError> {
         if let Some(connection) = slot.take() {
             return Ok((connection, true));
         }
         let opening = Connection::open(&self.credentials, &self.limits, name).await;
-        Ok((opening.map_err(Fault::whole)?, false))
+        Ok((opening.map_err(ConnectorError::for_batch)?, false))
     }
 
     /// Rolls back after an error, and caches the connection if it is still usable. Returns whether
@@ -135,13 +135,13 @@ impl MySql {
         &self,
         slot: &mut Option<Connection>,
         (mut connection, kept): (Connection, bool),
-        fault: Option<&Fault>,
+        fault: Option<&ConnectorError>,
     ) -> bool {
         let Some(fault) = fault else {
             *slot = Some(connection);
             return false;
         };
-        if fault.broken {
+        if fault.connection_broken {
             return kept && fault.failure.reason != FailureReason::Timeout && !fault.failure.maybe_applied;
         }
         if connection
@@ -155,7 +155,7 @@ impl MySql {
     }
 
     /// Reads the catalog and resolves the rules for an erasure or a probe.
-    async fn look(&self, connection: &mut Connection) -> Result<(Vec<Rule>, Catalogue), Fault> {
+    async fn look(&self, connection: &mut Connection) -> Result<(Vec<Rule>, Catalogue), ConnectorError> {
         if self.rules.iter().all(|rule| rule.referenced_by.is_empty()) {
             return self
                 .resolve(connection, FOREIGN_KEYS_MAX_AGE, Vec::new())
@@ -167,7 +167,7 @@ impl MySql {
             let detail = format!(
                 "referencedBy requires that the database user can see all foreign keys, to check whether a row is shared: {grant}"
             );
-            return Err(Fault::whole(TargetError::new(FailureReason::Refused, detail)));
+            return Err(ConnectorError::for_batch(TargetError::new(FailureReason::Refused, detail)));
         }
         self.resolve(connection, Duration::ZERO, Vec::new()).await
     }
@@ -179,21 +179,21 @@ impl MySql {
         connection: &mut Connection,
         max_age: Duration,
         mut names: Vec<Name>,
-    ) -> Result<(Vec<Rule>, Catalogue), Fault> {
+    ) -> Result<(Vec<Rule>, Catalogue), ConnectorError> {
         let database = connection.database.clone();
         names.extend(self.rules.iter().map(|r| name(&r.table, &database)));
         names.sort_unstable();
         names.dedup();
         let foreign_keys = self.foreign_keys(connection, max_age).await?;
         let seen = connection.read_catalog(&names, &foreign_keys).await?;
-        let rules = understand(&self.rules, &seen, &database).map_err(Fault::whole)?;
+        let rules = understand(&self.rules, &seen, &database).map_err(ConnectorError::for_batch)?;
         Ok((rules, seen))
     }
 
     /// Returns the timeout for statements that may read many rows. It is long, because the server
     /// keeps running a statement that the client has abandoned.
     fn patience(&self) -> Duration {
-        self.limits.answer
+        self.limits.response
     }
 }
 
@@ -201,7 +201,7 @@ impl Connector for MySql {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Answer<Evidence>, TargetError>> {
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
         self.erase_all(subjects).boxed()
     }
 
@@ -209,7 +209,7 @@ impl Connector for MySql {
         &'a self,
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
-    ) -> BoxFuture<'a, Result<Answer<Presence>, TargetError>> {
+    ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
         self.probe_all(subjects, erased).boxed()
     }
 

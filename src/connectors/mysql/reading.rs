@@ -12,8 +12,8 @@ use super::finding::{Asked, searches};
 use super::logs::Logs;
 use super::shared_rows::Locking;
 use super::{BATCH, MySql};
-use domicile_erasure::connector::{Answer, Presence, Residue, Subject, residue_or_assumed};
-use domicile_erasure::halving::{Fault, Person, finished};
+use domicile_erasure::connector::{SubjectResults, Presence, Residue, Subject, residue_or_default};
+use domicile_erasure::halving::{ConnectorError, BatchItem, finalize_results};
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::Evidence;
 
@@ -28,7 +28,7 @@ impl MySql {
         &self,
         subjects: &[Subject<'_>],
         erased: &[Evidence],
-    ) -> Result<Answer<Presence>, TargetError> {
+    ) -> Result<SubjectResults<Presence>, TargetError> {
         let (people, mut answers) = self.people(subjects);
         for batch in people.chunks(BATCH) {
             let mut slot = self.prober.lock().await;
@@ -44,16 +44,16 @@ impl MySql {
             let now = Timestamp::now();
             for (person, left) in batch.iter().zip(left) {
                 let presence = if left {
-                    Ok(Presence::StillThere)
+                    Ok(Presence::Present)
                 } else {
-                    self.absent(&server, &logs, erased.get(person.place), now)
+                    self.absent(&server, &logs, erased.get(person.index), now)
                 };
-                if let Some(answer) = answers.get_mut(person.place) {
+                if let Some(answer) = answers.get_mut(person.index) {
                     *answer = Some(presence);
                 }
             }
         }
-        Ok(finished(answers))
+        Ok(finalize_results(answers))
     }
 
     /// Returns the server's variables, its binary log retention, and whether each data subject has
@@ -61,10 +61,10 @@ impl MySql {
     async fn read(
         &self,
         connection: &mut Connection,
-        people: &[Person<'_>],
-    ) -> Result<(Server, Logs, Vec<bool>), Fault> {
+        people: &[BatchItem<'_>],
+    ) -> Result<(Server, Logs, Vec<bool>), ConnectorError> {
         let server = connection.server().await?;
-        server.refuse_replica().map_err(Fault::whole)?;
+        server.refuse_replica().map_err(ConnectorError::for_batch)?;
         let logs = connection.logs(&server).await?;
         let (rules, _) = self.look(connection).await?;
         let mut asked = Asked::new(&rules, people);
@@ -123,12 +123,12 @@ impl MySql {
         let age = erased_at.map(|at| now.duration_since(at));
         if !server.is_durable() && age.is_some_and(|age| age < WRITTEN) {
             // A crash of the host could still undo the erasure.
-            return Ok(Presence::Unsettled {
+            return Ok(Presence::NotDurable {
                 evidence: Evidence(said),
-                again: WRITTEN.unsigned_abs(),
+                retry_after: WRITTEN.unsigned_abs(),
             });
         }
-        let days = residue_or_assumed(self.residue, &mut said).days;
+        let days = residue_or_default(self.residue, &mut said).days;
         said.extend(
             logs.words()
                 .map(|words| ("binaryLogs".into(), json!(words))),
@@ -141,7 +141,7 @@ impl MySql {
         };
         Ok(Presence::Absent {
             evidence: Evidence(said),
-            bounded: Some(Residue { days }.until(now)),
+            residue_until: Some(Residue { days }.expires_at(now)),
         })
     }
 }

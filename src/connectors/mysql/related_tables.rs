@@ -16,7 +16,7 @@ use super::rules::{Rule, cascade_rule, graph, has_exact_key, name};
 use super::{MySql, in_statement, quote};
 use domicile_erasure::cascade_export::{self, CascadeExport};
 use domicile_erasure::coverage;
-use domicile_erasure::halving::Fault;
+use domicile_erasure::halving::ConnectorError;
 use domicile_erasure::rule_graph::{ReadAccess, RuleGraph};
 use domicile_ledger::model::{Finding, Severity};
 
@@ -37,7 +37,7 @@ impl MySql {
         &self,
         connection: &mut Connection,
         max_age: Duration,
-    ) -> Result<Arc<ForeignKeyRows>, Fault> {
+    ) -> Result<Arc<ForeignKeyRows>, ConnectorError> {
         let mut cached = self.foreign_keys.lock().await;
         if let Some((_, rows)) = cached.as_ref().filter(|(at, _)| at.elapsed() < max_age) {
             return Ok(Arc::clone(rows));
@@ -63,7 +63,7 @@ impl MySql {
     pub(super) async fn missing_catalog_grant(
         &self,
         connection: &mut Connection,
-    ) -> Result<Option<String>, Fault> {
+    ) -> Result<Option<String>, ConnectorError> {
         let grants = connection.catalog_rows("SHOW GRANTS", Vec::new()).await?;
         let grants: Vec<String> = grants.iter().map(|row| text(row, 0)).collect();
         let mut databases = self.databases(&connection.database).into_iter();
@@ -80,11 +80,11 @@ impl MySql {
         mut rules: Vec<Rule>,
         mut seen: Catalogue,
         more: impl Fn(&RuleGraph<'_>) -> BTreeSet<u32>,
-    ) -> Result<(Vec<Rule>, Catalogue, CascadeExport), Fault> {
+    ) -> Result<(Vec<Rule>, Catalogue, CascadeExport), ConnectorError> {
         let database = connection.database.clone();
         let (cascading, others): (Vec<Name>, Vec<Name>) = {
             let graph = graph(&self.rules, &seen, &database);
-            let named = |table| name(graph.name(table), &database);
+            let named = |table| name(graph.table_name(table), &database);
             let cascading = graph.cascades().into_iter().map(|key| named(key.child));
             (
                 cascading.collect(),
@@ -113,9 +113,9 @@ impl MySql {
                 }
             }
         }
-        let export = cascade_export::plan(&graph(&self.rules, &seen, &database));
+        let export = cascade_export::plan_cascade_export(&graph(&self.rules, &seen, &database));
         for cascade in &export.rules {
-            rules.push(cascade_rule(cascade, &seen, &database).map_err(Fault::whole)?);
+            rules.push(cascade_rule(cascade, &seen, &database).map_err(ConnectorError::for_batch)?);
         }
         Ok((rules, seen, export))
     }
@@ -126,7 +126,7 @@ impl MySql {
         connection: &mut Connection,
         rules: Vec<Rule>,
         seen: Catalogue,
-    ) -> Result<Vec<Finding>, Fault> {
+    ) -> Result<Vec<Finding>, ConnectorError> {
         let (rules, seen, _) = self
             .add_cascades(connection, rules, seen, coverage::unlisted_parents)
             .await?;
@@ -137,7 +137,7 @@ impl MySql {
         let mut findings = {
             let graph = graph(&self.rules, &seen, &connection.database);
             let mut findings = coverage::findings(&graph, &columns.collect());
-            for finding in coverage::restricting_keys(&graph) {
+            for finding in coverage::restricting_key_findings(&graph) {
                 if findings.iter().all(|known| known.about != finding.about) {
                     findings.push(finding);
                 }
@@ -146,7 +146,7 @@ impl MySql {
         };
         for referrer in rules.iter().flat_map(|rule| &rule.exclusions.referrers) {
             let columns: Vec<String> = referrer
-                .links
+                .column_pairs
                 .iter()
                 .map(|(_, column)| quote(column))
                 .collect();
@@ -175,10 +175,10 @@ impl MySql {
 }
 
 /// Returns whether the server accepts a statement. Only a broken connection is an error.
-async fn may_run(connection: &mut Connection, sql: &str) -> Result<bool, Fault> {
+async fn may_run(connection: &mut Connection, sql: &str) -> Result<bool, ConnectorError> {
     match connection.run(sql, "check a privilege").await {
         Ok(()) => Ok(true),
-        Err(fault) if fault.broken => Err(fault),
+        Err(fault) if fault.connection_broken => Err(fault),
         Err(_) => Ok(false),
     }
 }

@@ -14,7 +14,7 @@ use domicile_api::table_name::split_or;
 use domicile_erasure::cascade_export::CascadeRule;
 use domicile_erasure::enums::check_enum_label;
 use domicile_erasure::joins::{self, Exclusions, Join, RuleJoins};
-use domicile_erasure::rule_graph::{Listed, RuleGraph};
+use domicile_erasure::rule_graph::{TableRule, RuleGraph};
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// The storage engines that can roll back a partial erasure.
@@ -113,7 +113,7 @@ pub fn graph<'a>(
 ) -> RuleGraph<'a> {
     let listed = rules.iter().filter_map(|rule| {
         let table = seen.tables.get(&name(&rule.table, database))?.number;
-        Some(Listed { rule, table })
+        Some(TableRule { rule, table })
     });
     RuleGraph::new(listed.collect(), &seen.keys, database)
 }
@@ -157,7 +157,7 @@ fn check_links(
     for way in &rule.follows {
         let other = way.rules.first().and_then(|at| rules.get(*at));
         let other = other.and_then(|o| seen.tables.values().find(|t| t.number == o.number));
-        for (column, referenced) in &way.links {
+        for (column, referenced) in &way.column_pairs {
             let (Some(own), Some(other)) = (own, other) else {
                 continue;
             };

@@ -12,7 +12,7 @@ use super::erasing::these;
 use super::finding::{Asked, KeyedRows, row_name, searches};
 use super::rules::Rule;
 use super::{MySql, in_statement, quote};
-use domicile_erasure::halving::Fault;
+use domicile_erasure::halving::ConnectorError;
 use domicile_erasure::joins::{Referrer, RuleJoins, dependency_order};
 
 /// Whether the rows found are locked until the transaction ends. Two erasures of the last two data subjects of a shared row
@@ -32,7 +32,7 @@ impl MySql {
         rules: &[Rule],
         asked: &mut Asked,
         locking: Locking,
-    ) -> Result<BTreeSet<(usize, usize)>, Fault> {
+    ) -> Result<BTreeSet<(usize, usize)>, ConnectorError> {
         let mut kept = BTreeSet::new();
         if rules
             .iter()
@@ -93,7 +93,7 @@ impl MySql {
         asked: &Asked,
         indexes: &[usize],
         locking: Locking,
-    ) -> Result<KeyedRows, Fault> {
+    ) -> Result<KeyedRows, ConnectorError> {
         let mut rows = KeyedRows::new();
         let lock = if locking == Locking::ForUpdate {
             " FOR UPDATE"
@@ -139,7 +139,7 @@ fn shared_rows_query(
         these(&rule.key, &keys, alias)
     };
     let (candidates, mut parameters) = among(rule, rows, "t0.");
-    let links = referrer.links.iter();
+    let links = referrer.column_pairs.iter();
     let mut refers: Vec<String> = links
         .map(|(ours, theirs)| format!("r.{} = t0.{}", quote(theirs), quote(ours)))
         .collect();

@@ -26,10 +26,10 @@ impl MySql {
             Ok((_, seen)) => {
                 let graph = graph(&self.rules, &seen, &database);
                 for key in graph.cascades() {
-                    exported.insert(name(graph.name(key.child), &database));
+                    exported.insert(name(graph.table_name(key.child), &database));
                 }
             }
-            Err(fault) if fault.broken => return Err(fault.failure),
+            Err(fault) if fault.connection_broken => return Err(fault.failure),
             // The rule check and the export report rules that cannot be resolved.
             Err(_) => {}
         }
@@ -49,7 +49,7 @@ impl MySql {
         let query = connection.each(
             &sql,
             names,
-            self.limits.answer,
+            self.limits.response,
             "read the column names",
             collect,
         );

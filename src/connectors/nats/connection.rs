@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use super::Nats;
 use super::address::{Address, Login};
 use domicile_buckets::tls::{URL_SECRET_REMEDY, tls_failure};
-use domicile_erasure::credentials::url_and_authority;
+use domicile_erasure::credentials::read_url_and_ca;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// A connection to a NATS server. Clones share the connection.
@@ -101,7 +101,7 @@ impl Hindrances {
 impl Nats {
     /// Opens a new connection with the target's current credentials.
     pub(super) async fn connect(&self) -> Result<Connection, TargetError> {
-        let (url, ca) = url_and_authority(&self.credentials)?;
+        let (url, ca) = read_url_and_ca(&self.credentials)?;
         let setup = |words: &str| TargetError::new(FailureReason::Credentials, words);
         let address = Address::understand(&url).ok_or_else(|| {
             setup(
@@ -148,7 +148,7 @@ impl Nats {
             client,
             hindrances,
             stream: self.stream.clone(),
-            answer: self.limits.answer,
+            answer: self.limits.response,
         })
     }
 }

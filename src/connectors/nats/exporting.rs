@@ -13,7 +13,7 @@ use super::calls::Whole;
 use super::subjects::matches;
 use domicile_erasure::connector::Subject;
 use domicile_erasure::export::ExportWriter;
-use domicile_erasure::plain::{PIECE, content, text_or_bytes};
+use domicile_erasure::plain::{CHUNK_SIZE, decode_payload, text_or_bytes};
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::Evidence;
 
@@ -73,18 +73,18 @@ impl Nats {
             record.insert("headers".into(), headers(&decoded(&message.hdrs)?));
         }
         let bytes = decoded(&message.data)?;
-        let (form, value) = if bytes.len() > PIECE {
+        let (form, value) = if bytes.len() > CHUNK_SIZE {
             let name = format!("{}/{}", self.stream, message.seq);
-            to.value_file(&self.stream, &["file"], &name).await?;
-            for piece in bytes.chunks(PIECE) {
-                to.bytes(piece).await?;
+            to.start_value_file(&self.stream, &["file"], &name).await?;
+            for piece in bytes.chunks(CHUNK_SIZE) {
+                to.write_bytes(piece).await?;
             }
             ("file", name.into())
         } else {
-            content(&bytes)
+            decode_payload(&bytes)
         };
         record.insert(form.into(), value);
-        to.record(&self.stream, &record.into()).await
+        to.write_record(&self.stream, &record.into()).await
     }
 }
 

@@ -29,7 +29,7 @@ use self::connection::Connection;
 use self::stream::{Left, Stream};
 use self::subjects::{Filters, Subjects, matches};
 use domicile_erasure::connector::{
-    Answer, Connector, Limits, Presence, Residue, Subject, residue_of, residue_or_assumed,
+    SubjectResults, Connector, ConnectorLimits, Presence, Residue, Subject, declared_residue, residue_or_default,
 };
 use domicile_erasure::export::ExportWriter;
 use domicile_ledger::failure::{TargetError, FailureReason};
@@ -55,7 +55,7 @@ pub struct Nats {
     listed: Vec<String>,
     subjects: Subjects,
     residue: Option<Residue>,
-    limits: Limits,
+    limits: ConnectorLimits,
     eraser: Mutex<Option<Connection>>,
     prober: Mutex<Option<Connection>>,
 }
@@ -71,14 +71,14 @@ impl Nats {
         subjects: &[String],
         listed: &[String],
         credentials: &Path,
-        limits: Limits,
+        limits: ConnectorLimits,
     ) -> anyhow::Result<Self> {
         Ok(Self {
             credentials: credentials.join(&target.name),
             stream: stream.into(),
             listed: listed.to_vec(),
             subjects: Subjects::parse(subjects, target.system.required())?,
-            residue: residue_of(target),
+            residue: declared_residue(target),
             limits,
             eraser: Mutex::new(None),
             prober: Mutex::new(None),
@@ -173,7 +173,7 @@ impl Nats {
         Ok(people)
     }
 
-    async fn erase_all(&self, subjects: &[Subject<'_>]) -> Result<Answer<Evidence>, TargetError> {
+    async fn erase_all(&self, subjects: &[Subject<'_>]) -> Result<SubjectResults<Evidence>, TargetError> {
         let mut slot = self.eraser.lock().await;
         let (connection, stream) = self.open(&mut slot).await?;
         let means = stream.means()?;
@@ -225,7 +225,7 @@ impl Nats {
         &self,
         subjects: &[Subject<'_>],
         erased: &[Evidence],
-    ) -> Result<Answer<Presence>, TargetError> {
+    ) -> Result<SubjectResults<Presence>, TargetError> {
         let mut slot = self.prober.lock().await;
         let (connection, stream) = self.open(&mut slot).await?;
         let people = self.people(&connection, subjects).await?;
@@ -245,7 +245,7 @@ impl Nats {
         keep(&mut slot, connection, &there);
         let answers = there.into_iter().enumerate().map(|(place, there)| {
             if there? {
-                return Ok(Presence::StillThere);
+                return Ok(Presence::Present);
             }
             self.absent(&stream, erased.get(place))
         });
@@ -281,13 +281,13 @@ impl Nats {
             }
             Left::Returning(again) => {
                 let evidence = Evidence(said);
-                return Ok(Presence::Unsettled { evidence, again });
+                return Ok(Presence::NotDurable { evidence, retry_after: again });
             }
             Left::Nothing => None,
-            Left::Copies => Some(residue_or_assumed(self.residue, &mut said).until(now)),
+            Left::Copies => Some(residue_or_default(self.residue, &mut said).expires_at(now)),
         };
         let evidence = Evidence(said);
-        Ok(Presence::Absent { evidence, bounded })
+        Ok(Presence::Absent { evidence, residue_until: bounded })
     }
 
     /// Applies the timeout for a whole operation.
@@ -295,11 +295,11 @@ impl Nats {
         &self,
         work: impl Future<Output = Result<T, TargetError>>,
     ) -> Result<T, TargetError> {
-        let done = tokio::time::timeout(self.limits.whole, work).await;
+        let done = tokio::time::timeout(self.limits.operation, work).await;
         done.unwrap_or_else(|_| {
             let words = format!(
                 "timed out after {}s searching the JetStream stream; use NATS subjects without wildcards where possible",
-                self.limits.whole.as_secs()
+                self.limits.operation.as_secs()
             );
             Err(TargetError::new(FailureReason::Timeout, words).mark_maybe_applied())
         })
@@ -335,7 +335,7 @@ impl Connector for Nats {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Answer<Evidence>, TargetError>> {
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
         self.within(self.erase_all(subjects)).boxed()
     }
 
@@ -343,7 +343,7 @@ impl Connector for Nats {
         &'a self,
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
-    ) -> BoxFuture<'a, Result<Answer<Presence>, TargetError>> {
+    ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
         self.within(self.probe_all(subjects, erased)).boxed()
     }
 

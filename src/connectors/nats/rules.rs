@@ -7,7 +7,7 @@ use super::Nats;
 use super::connection::Connection;
 use super::stream::Stream;
 use crate::legacy_text;
-use domicile_erasure::connector::ASSUMED_DAYS;
+use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::{Finding, Severity};
 
@@ -42,7 +42,7 @@ impl Nats {
                 format!(
                     "stream {} sets deny_delete, as every key-value bucket does, so erased messages remain on disk until JetStream \
                      removes their file block. Set residueDays to the number of days that this takes. Without residueDays, Domicile \
-                     assumes {ASSUMED_DAYS} days",
+                     assumes {DEFAULT_RESIDUE_DAYS} days",
                     self.stream
                 ),
             ));

@@ -15,7 +15,7 @@ use super::indices::Indices;
 use super::queries::{Query, any_of, people_per_query};
 use super::server::Server;
 use domicile_api::rights_targets::IndexErasure;
-use domicile_erasure::connector::Limits;
+use domicile_erasure::connector::ConnectorLimits;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Keeps each request within the response timeout.
@@ -39,7 +39,7 @@ pub struct Clearing<'a> {
     pub server: &'a Server,
     pub rule: &'a IndexErasure,
     pub indices: &'a Indices,
-    pub limits: &'a Limits,
+    pub limits: &'a ConnectorLimits,
 }
 
 impl Clearing<'_> {
@@ -96,7 +96,7 @@ impl Clearing<'_> {
             let mut last = None;
             let mut given_up = Vec::new();
             for group in left.chunks(size) {
-                if alone && begun.elapsed() > self.limits.halving {
+                if alone && begun.elapsed() > self.limits.bisection {
                     break;
                 }
                 let deleted = self.delete(group).await?;
@@ -120,7 +120,7 @@ impl Clearing<'_> {
             failed.append(&mut given_up);
             let now: u64 = left.iter().map(|one| one.count).sum();
             vain = if now < before { 0 } else { vain + 1 };
-            let late = begun.elapsed() > self.limits.halving;
+            let late = begun.elapsed() > self.limits.bisection;
             if vain >= VAIN || alone && late {
                 let failure = last.unwrap_or_else(|| self.kept(conflicts));
                 failed.extend(left.iter().map(|one| (one.place, failure.clone())));

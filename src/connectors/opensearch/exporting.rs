@@ -19,7 +19,7 @@ use domicile_api::rights_targets::IndexErasure;
 use domicile_buckets::http::MAX_RESPONSE_BYTES;
 use domicile_erasure::connector::Subject;
 use domicile_erasure::export::ExportWriter;
-use domicile_erasure::plain::of_json;
+use domicile_erasure::plain::parse_json_lossless;
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::Evidence;
 
@@ -146,7 +146,7 @@ impl Handing<'_> {
         if handed || !self.handed.insert(part) {
             return Ok(());
         }
-        let source = source.and_then(|source| of_json(source.get()));
+        let source = source.and_then(|source| parse_json_lossless(source.get()));
         let source = match (source, list) {
             (Some(source), Some(list)) => {
                 // The rest of the document is shared or belongs to other data subjects.
@@ -162,7 +162,7 @@ impl Handing<'_> {
             return Err(TargetError::new(FailureReason::Refused, words));
         };
         record.insert("_id".into(), id.into());
-        self.to.record(&index, &record.into()).await
+        self.to.write_record(&index, &record.into()).await
     }
 }
 

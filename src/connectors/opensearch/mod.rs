@@ -33,9 +33,9 @@ use self::server::Server;
 use self::validity::valid;
 use domicile_api::rights_targets::{IdentifierRequirements, IndexErasure};
 use domicile_erasure::connector::{
-    Answer, Connector, Limits, Presence, Residue, Subject, in_order, residue_of, residue_or_assumed,
+    SubjectResults, Connector, ConnectorLimits, Presence, Residue, Subject, merge_results, declared_residue, residue_or_default,
 };
-use domicile_erasure::credentials::url_and_authority;
+use domicile_erasure::credentials::read_url_and_ca;
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::needs::check_requirements;
 use domicile_ledger::failure::TargetError;
@@ -49,7 +49,7 @@ pub struct OpenSearch {
     rules: Vec<IndexErasure>,
     requirements: IdentifierRequirements,
     residue: Option<Residue>,
-    limits: Limits,
+    limits: ConnectorLimits,
     eraser: Mutex<Option<Server>>,
     prober: Mutex<Option<Server>>,
 }
@@ -70,14 +70,14 @@ impl OpenSearch {
         target: &Target,
         rules: &[IndexErasure],
         credentials: &Path,
-        limits: Limits,
+        limits: ConnectorLimits,
     ) -> anyhow::Result<Self> {
         valid(rules)?;
         Ok(Self {
             credentials: credentials.join(&target.name),
             rules: rules.to_vec(),
             requirements: target.system.requirements(),
-            residue: residue_of(target),
+            residue: declared_residue(target),
             limits,
             eraser: Mutex::new(None),
             prober: Mutex::new(None),
@@ -87,7 +87,7 @@ impl OpenSearch {
     /// Returns the slot's client, and replaces it first if the credentials have changed. Each slot
     /// has its own connection pool.
     fn server(&self, slot: &Mutex<Option<Server>>) -> Result<Server, TargetError> {
-        let (url, authority) = url_and_authority(&self.credentials)?;
+        let (url, authority) = read_url_and_ca(&self.credentials)?;
         let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
         let kept = slot.take();
         let kept = kept.filter(|server| server.is_of(&url, authority.as_deref()));
@@ -159,7 +159,7 @@ impl OpenSearch {
         Ok(())
     }
 
-    async fn erase_all(&self, subjects: &[Subject<'_>]) -> Result<Answer<Evidence>, TargetError> {
+    async fn erase_all(&self, subjects: &[Subject<'_>]) -> Result<SubjectResults<Evidence>, TargetError> {
         let server = self.server(&self.eraser)?;
         let all_indices = self.all_indices(&server).await?;
         let (mut people, failures) = self.people(&all_indices, subjects);
@@ -210,7 +210,7 @@ impl OpenSearch {
         Evidence(evidence)
     }
 
-    async fn probe_all(&self, subjects: &[Subject<'_>]) -> Result<Answer<Presence>, TargetError> {
+    async fn probe_all(&self, subjects: &[Subject<'_>]) -> Result<SubjectResults<Presence>, TargetError> {
         let server = self.server(&self.prober)?;
         let all_indices = self.all_indices(&server).await?;
         for (rule, indices) in self.rules.iter().zip(&all_indices) {
@@ -224,7 +224,7 @@ impl OpenSearch {
         let absent = self.absent(&all_indices);
         Ok(each(people, failures, |found| {
             if found.iter().any(|count| *count > 0) {
-                Presence::StillThere
+                Presence::Present
             } else {
                 absent.clone()
             }
@@ -242,12 +242,12 @@ impl OpenSearch {
         let mut said = Map::new();
         said.insert("readFrom".into(), json!(shards));
         said.insert("readAt".into(), json!(now));
-        let Residue { days } = residue_or_assumed(self.residue, &mut said);
+        let Residue { days } = residue_or_default(self.residue, &mut said);
         let kept = all_indices.iter().map(|indices| indices.kept_days).max();
         let days = days.max(kept.unwrap_or(0));
         Presence::Absent {
             evidence: Evidence(said),
-            bounded: Some(Residue { days }.until(now)),
+            residue_until: Some(Residue { days }.expires_at(now)),
         }
     }
 }
@@ -257,28 +257,28 @@ fn each<T>(
     people: Vec<Person>,
     failures: Vec<Option<TargetError>>,
     mut answer: impl FnMut(&[u64]) -> T,
-) -> Answer<T> {
+) -> SubjectResults<T> {
     let answers = people.into_iter().map(|person| match person.failure {
         Some(failure) => Err(failure),
         None => Ok(answer(&person.found)),
     });
-    in_order(failures, answers)
+    merge_results(failures, answers)
 }
 
 impl Connector for OpenSearch {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Answer<Evidence>, TargetError>> {
-        self.limits.in_time(self.erase_all(subjects)).boxed()
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        self.limits.with_timeout(self.erase_all(subjects)).boxed()
     }
 
     fn probe<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
         _: &'a [Evidence],
-    ) -> BoxFuture<'a, Result<Answer<Presence>, TargetError>> {
-        self.limits.in_time(self.probe_all(subjects)).boxed()
+    ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
+        self.limits.with_timeout(self.probe_all(subjects)).boxed()
     }
 
     fn export<'a>(
@@ -286,11 +286,11 @@ impl Connector for OpenSearch {
         subject: Subject<'a>,
         to: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
-        self.limits.in_time(self.export_all(subject, to)).boxed()
+        self.limits.with_timeout(self.export_all(subject, to)).boxed()
     }
 
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
-        self.limits.in_time(self.look_at_rules()).boxed()
+        self.limits.with_timeout(self.look_at_rules()).boxed()
     }
 
     fn residue(&self) -> Option<Residue> {

@@ -12,7 +12,7 @@ use super::fields::{Field, Kind};
 use crate::several::within;
 use crate::templates::spellings;
 use domicile_api::rights_targets::IndexErasure;
-use domicile_erasure::needs::given_values;
+use domicile_erasure::needs::optional_values;
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::Identifiers;
 use domicile_ledger::spelling::trim;
@@ -42,7 +42,7 @@ pub fn of_person(
     for (name, identifier) in &rule.fields {
         let field = looked_at(rule, fields, name)?;
         let mut values = Vec::new();
-        for value in given_values(person, identifier)? {
+        for value in optional_values(person, identifier)? {
             values.extend(field.written(value).map_err(|why| {
                 let words = format!(
                     "cannot search field {name} of index {}: the request's {identifier} {why}",

@@ -13,7 +13,7 @@ use super::indices::Indices;
 use super::server::Server;
 use crate::legacy_text;
 use domicile_api::rights_targets::IndexErasure;
-use domicile_erasure::connector::ASSUMED_DAYS;
+use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::{Finding, Severity};
 
@@ -39,7 +39,7 @@ impl OpenSearch {
                 Severity::Advice,
                 format!(
                     "deleted documents remain in snapshots, and in an index's segment files until those are merged. Set residueDays to \
-                     the number of days that the documents remain. Without residueDays, Domicile assumes {ASSUMED_DAYS} days. To remove \
+                     the number of days that the documents remain. Without residueDays, Domicile assumes {DEFAULT_RESIDUE_DAYS} days. To remove \
                      the documents from the segments sooner, run POST INDEX/_forcemerge?only_expunge_deletes=true"
                 ),
             ));

@@ -12,7 +12,7 @@ use tracing::debug;
 use super::answers::{Deleted, Portion, counts, deleted, portion, task_of};
 use super::fault::{answered, odd};
 use domicile_buckets::http::{HttpClient, BufferedResponse};
-use domicile_erasure::connector::Limits;
+use domicile_erasure::connector::ConnectorLimits;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Expands patterns to hidden and closed indices too, so that a search fails instead of silently
@@ -42,7 +42,7 @@ pub struct Server {
 
 impl Server {
     /// Creates a client without connecting.
-    pub fn new(url: String, authority: Option<Vec<u8>>, limits: &Limits) -> Result<Self, TargetError> {
+    pub fn new(url: String, authority: Option<Vec<u8>>, limits: &ConnectorLimits) -> Result<Self, TargetError> {
         let unusable = |words: &str| TargetError::new(FailureReason::Credentials, words);
         let base = Url::parse(url.trim()).ok().filter(|base| {
             matches!(base.scheme(), "http" | "https") && base.query().is_none() && base.has_host()
@@ -53,7 +53,7 @@ impl Server {
                  percent-encoded",
             )
         })?;
-        let http = HttpClient::new(authority.as_deref(), limits.connect, limits.answer)?;
+        let http = HttpClient::new(authority.as_deref(), limits.connect, limits.response)?;
         Ok(Self {
             secret: (url, authority),
             base,

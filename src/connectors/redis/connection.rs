@@ -9,7 +9,7 @@ use redis::{AsyncConnectionConfig, Client, RedisResult, TlsCertificates};
 use super::Redis;
 use super::fault::{failure, silence};
 use super::server::Server;
-use domicile_erasure::credentials::url_and_authority;
+use domicile_erasure::credentials::read_url_and_ca;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// A Redis connection and what is known about its user's permissions.
@@ -25,7 +25,7 @@ pub struct Connection {
 impl Redis {
     /// Opens a new connection with the current credentials.
     pub(super) async fn connect(&self) -> Result<Connection, TargetError> {
-        let (url, ca) = url_and_authority(&self.credentials)?;
+        let (url, ca) = read_url_and_ca(&self.credentials)?;
         let setup = |words: &str| TargetError::new(FailureReason::Credentials, words);
         let url = url.trim();
         let tls = url.starts_with("rediss://") || url.starts_with("valkeys://");
@@ -59,7 +59,7 @@ impl Redis {
         let chosen_user = user.is_some_and(|user| !user.is_empty() && user != "default");
         let config = AsyncConnectionConfig::new()
             .set_connection_timeout(Some(self.limits.connect))
-            .set_response_timeout(Some(self.limits.answer));
+            .set_response_timeout(Some(self.limits.response));
         let connecting = client.get_multiplexed_async_connection_with_config(&config);
         match tokio::time::timeout(self.limits.connect, Box::pin(connecting)).await {
             Ok(Ok(multiplexed)) => Ok(Connection {

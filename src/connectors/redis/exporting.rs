@@ -17,7 +17,7 @@ use super::values::{Collection, Element, NextPart, size};
 use crate::templates::fill;
 use domicile_erasure::connector::Subject;
 use domicile_erasure::export::ExportWriter;
-use domicile_erasure::plain::{PIECE, in_file, text_or_bytes};
+use domicile_erasure::plain::{CHUNK_SIZE, file_reference, text_or_bytes};
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::Evidence;
 
@@ -41,11 +41,11 @@ impl Redis {
         to: &mut dyn ExportWriter,
     ) -> Result<Evidence, TargetError> {
         let all = Box::pin(self.export_keys(subject, to));
-        let done = tokio::time::timeout(self.limits.whole, all).await;
+        let done = tokio::time::timeout(self.limits.operation, all).await;
         done.unwrap_or_else(|_| {
             let words = format!(
                 "timed out after {}s exporting the data subject's Redis keys; use key templates without '*' where possible",
-                self.limits.whole.as_secs()
+                self.limits.operation.as_secs()
             );
             Err(TargetError::new(FailureReason::Timeout, words))
         })
@@ -129,7 +129,7 @@ impl Export<'_> {
 
     async fn record(&mut self, key: &[u8], kind: &str, value: Value) -> Result<(), TargetError> {
         let record = json!({"key": text_or_bytes(key), "type": kind, "value": value});
-        self.to.record(KEYS, &record).await
+        self.to.write_record(KEYS, &record).await
     }
 
     async fn string(&mut self, key: &[u8]) -> Result<bool, TargetError> {
@@ -137,15 +137,15 @@ impl Export<'_> {
         if first.is_empty() && !self.exists(key).await? {
             return Ok(false);
         }
-        if first.len() < PIECE {
+        if first.len() < CHUNK_SIZE {
             self.record(key, "string", text_or_bytes(&first)).await?;
             return Ok(true);
         }
         let name = format!("{KEYS}/{}", self.seen.len() + 1);
-        self.to.value_file(KEYS, &["value"], &name).await?;
+        self.to.start_value_file(KEYS, &["value"], &name).await?;
         let (mut piece, mut from) = (first, 0);
         while !piece.is_empty() {
-            self.to.bytes(&piece).await?;
+            self.to.write_bytes(&piece).await?;
             from += piece.len();
             piece = self.piece(key, from).await?;
         }
@@ -153,7 +153,7 @@ impl Export<'_> {
             let words = "failed to export a large Redis string: the key expired or was deleted while it was being read";
             return Err(TargetError::new(FailureReason::Locked, words));
         }
-        self.record(key, "string", in_file(&name)).await?;
+        self.record(key, "string", file_reference(&name)).await?;
         Ok(true)
     }
 
@@ -165,7 +165,7 @@ impl Export<'_> {
 
     async fn piece(&mut self, key: &[u8], from: usize) -> Result<Vec<u8>, TargetError> {
         let mut read = redis::cmd("GETRANGE");
-        read.arg(key).arg(from).arg(from + PIECE - 1);
+        read.arg(key).arg(from).arg(from + CHUNK_SIZE - 1);
         let piece = read.query_async(&mut self.connection).await;
         piece.map_err(|e| failure(&e, DOING))
     }
@@ -184,7 +184,7 @@ impl Export<'_> {
             let (cursor, elements) = self.elements(key, collection, &from).await?;
             next = collection.next(&from, &elements, cursor);
             held.extend(elements);
-            if !held.is_empty() && (next.is_none() || size(&held) >= PIECE) {
+            if !held.is_empty() && (next.is_none() || size(&held) >= CHUNK_SIZE) {
                 self.record(key, kind, collection.value(&held)).await?;
                 held.clear();
                 some = true;

@@ -134,12 +134,12 @@ impl Redis {
             if cursor == 0 {
                 return Ok(());
             }
-            if walk.begun.elapsed() > self.limits.whole {
+            if walk.begun.elapsed() > self.limits.operation {
                 return Err(TargetError::new(
                     FailureReason::Timeout,
                     format!(
                         "timed out after {}s scanning the Redis keyspace; use key templates without '*' where possible",
-                        self.limits.whole.as_secs()
+                        self.limits.operation.as_secs()
                     ),
                 ));
             }

@@ -30,7 +30,7 @@ use self::keyspace::{Counts, Doing, Person};
 use self::server::Server;
 use crate::templates::{Guard, Template, fill};
 use domicile_erasure::connector::{
-    Answer, Connector, Limits, Presence, Residue, Subject, in_order, residue_of, residue_or_assumed,
+    SubjectResults, Connector, ConnectorLimits, Presence, Residue, Subject, merge_results, declared_residue, residue_or_default,
 };
 use domicile_erasure::export::ExportWriter;
 use domicile_ledger::failure::{TargetError, FailureReason};
@@ -49,7 +49,7 @@ pub struct Redis {
     templates: Vec<Template>,
     guard: Guard,
     residue: Option<Residue>,
-    limits: Limits,
+    limits: ConnectorLimits,
     eraser: Mutex<Option<Connection>>,
     prober: Mutex<Option<Connection>>,
     /// When `BGSAVE` was last requested.
@@ -62,7 +62,7 @@ impl Redis {
         target: &Target,
         keys: &[String],
         credentials: &Path,
-        limits: Limits,
+        limits: ConnectorLimits,
     ) -> anyhow::Result<Self> {
         let templates = keys
             .iter()
@@ -72,7 +72,7 @@ impl Redis {
             credentials: credentials.join(&target.name),
             guard: Guard::of(&templates),
             templates,
-            residue: residue_of(target),
+            residue: declared_residue(target),
             limits,
             eraser: Mutex::new(None),
             prober: Mutex::new(None),
@@ -97,7 +97,7 @@ impl Redis {
         (people, failures)
     }
 
-    async fn erase_all(&self, subjects: &[Subject<'_>]) -> Result<Answer<Evidence>, TargetError> {
+    async fn erase_all(&self, subjects: &[Subject<'_>]) -> Result<SubjectResults<Evidence>, TargetError> {
         let (people, failures) = self.people(subjects);
         let mut slot = self.eraser.lock().await;
         let (mut connection, _) = self.server(&mut slot).await?;
@@ -113,7 +113,7 @@ impl Redis {
         *slot = Some(connection);
         let evidence = counts.into_iter();
         let evidence = evidence.map(|n| n.map(|n| self.evidence(&n, &server, followers)));
-        Ok(in_order(failures, evidence))
+        Ok(merge_results(failures, evidence))
     }
 
     /// Deletes the keys. Also returns the server's info after the erasure and the number of
@@ -145,7 +145,7 @@ impl Redis {
     ) -> Result<usize, TargetError> {
         let all = server.replicas.len();
         let (begun, doing) = (Instant::now(), "wait for replicas");
-        let limit = self.limits.standbys.min(self.limits.answer / 2);
+        let limit = self.limits.replication.min(self.limits.response / 2);
         let mut followers = server.followers(server.written);
         if followers < all {
             // WAIT makes the replicas report their offsets at once, but only if this connection has
@@ -189,7 +189,7 @@ impl Redis {
         &self,
         subjects: &[Subject<'_>],
         erased: &[Evidence],
-    ) -> Result<Answer<Presence>, TargetError> {
+    ) -> Result<SubjectResults<Presence>, TargetError> {
         let (people, failures) = self.people(subjects);
         let mut slot = self.prober.lock().await;
         let (mut connection, server) = self.server(&mut slot).await?;
@@ -200,13 +200,13 @@ impl Redis {
         let mut overdue = false;
         let presences = people.iter().zip(counts).map(|(person, counts)| {
             if counts?.iter().any(|n| *n > 0) {
-                return Ok(Presence::StillThere);
+                return Ok(Presence::Present);
             }
             let (presence, late) = self.absent(&server, erased.get(person.place), synced)?;
             overdue |= late;
             Ok(presence)
         });
-        let seen = in_order(failures, presences);
+        let seen = merge_results(failures, presences);
         if overdue {
             self.ask_for_snapshot(&mut connection).await;
         }
@@ -256,13 +256,13 @@ impl Redis {
             }
             Left::Returning { again, overdue } => {
                 let evidence = Evidence(said);
-                return Ok((Presence::Unsettled { evidence, again }, overdue));
+                return Ok((Presence::NotDurable { evidence, retry_after: again }, overdue));
             }
             Left::Nothing => None,
-            Left::Files => Some(residue_or_assumed(self.residue, &mut said).until(server.at)),
+            Left::Files => Some(residue_or_default(self.residue, &mut said).expires_at(server.at)),
         };
         let evidence = Evidence(said);
-        Ok((Presence::Absent { evidence, bounded }, false))
+        Ok((Presence::Absent { evidence, residue_until: bounded }, false))
     }
 
     /// Requests an overdue snapshot with `BGSAVE`. Requests are rate limited because they fork the
@@ -288,7 +288,7 @@ impl Connector for Redis {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Answer<Evidence>, TargetError>> {
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
         self.erase_all(subjects).boxed()
     }
 
@@ -296,7 +296,7 @@ impl Connector for Redis {
         &'a self,
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
-    ) -> BoxFuture<'a, Result<Answer<Presence>, TargetError>> {
+    ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
         self.probe_all(subjects, erased).boxed()
     }
 

@@ -10,7 +10,7 @@ use super::connection::Connection;
 use super::copies::LONG;
 use super::fault::failure;
 use super::server::Server;
-use domicile_erasure::connector::ASSUMED_DAYS;
+use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
 use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::{Finding, Severity};
 
@@ -165,7 +165,7 @@ fn look_at_copies(server: &Server, said: bool) -> Vec<Finding> {
             format!(
                 "this managed Redis service does not report its replicas, persistence files or backups, which can retain erased keys. \
                  Set residueDays to the number of days that the service keeps erased keys. Without residueDays, Domicile assumes \
-                 {ASSUMED_DAYS} days"
+                 {DEFAULT_RESIDUE_DAYS} days"
             ),
         ));
         return findings;
@@ -176,7 +176,7 @@ fn look_at_copies(server: &Server, said: bool) -> Vec<Finding> {
             format!(
                 "the Redis append-only file retains erased keys until it is rewritten, which by default happens only when the file has \
                  grown. Run BGREWRITEAOF on a schedule and set residueDays to that interval. Without residueDays, Domicile assumes \
-                 {ASSUMED_DAYS} days"
+                 {DEFAULT_RESIDUE_DAYS} days"
             ),
         ));
     }
@@ -185,7 +185,7 @@ fn look_at_copies(server: &Server, said: bool) -> Vec<Finding> {
             Severity::Advice,
             format!(
                 "Redis replicas may keep erased keys in their own persistence files. Set residueDays to the number of days that those \
-                 files are retained. Without residueDays, Domicile assumes {ASSUMED_DAYS} days"
+                 files are retained. Without residueDays, Domicile assumes {DEFAULT_RESIDUE_DAYS} days"
             ),
         ));
     }

@@ -5,7 +5,7 @@
 use redis::Cmd;
 use serde_json::{Value, json};
 
-use domicile_erasure::plain::{PIECE, named, of_json, text_or_bytes};
+use domicile_erasure::plain::{CHUNK_SIZE, encode_pairs, parse_json_lossless, text_or_bytes};
 
 /// Page sizes are numbers of elements.
 const FIRST: usize = 10;
@@ -106,7 +106,7 @@ impl Collection {
             (_, None) => (from.at.parse::<usize>().ok()? + elements.len()).to_string(),
         };
         // Size the next page to fill one chunk, assuming elements of similar size.
-        let count = from.count * PIECE / size(elements).max(1);
+        let count = from.count * CHUNK_SIZE / size(elements).max(1);
         Some(NextPart {
             at,
             count: count.clamp(1, MOST),
@@ -123,7 +123,7 @@ impl Collection {
             Self::SortedSet => {
                 let pairs = elements.iter().map(|e| {
                     let score = text_or_bytes(&at(e, 1));
-                    let number = score.as_str().and_then(of_json);
+                    let number = score.as_str().and_then(parse_json_lossless);
                     json!({"member": text_or_bytes(&at(e, 0)), "score": number.unwrap_or(score)})
                 });
                 pairs.collect()
@@ -150,7 +150,7 @@ fn fields(of: &[Vec<u8>]) -> Value {
         [name, value] => Some((name.as_slice(), value.as_slice())),
         _ => None,
     });
-    named(&pairs.collect::<Vec<_>>())
+    encode_pairs(&pairs.collect::<Vec<_>>())
 }
 
 /// Returns the smallest stream ID that is greater than `entry_id`.
@@ -189,7 +189,7 @@ mod tests {
     #[test]
     fn large_elements_come_one_by_one() {
         let first = NextPart::default();
-        let large = vec![vec![vec![0; PIECE]]; FIRST];
+        let large = vec![vec![vec![0; CHUNK_SIZE]]; FIRST];
         let next = Collection::Set.next(&first, &large, Some(1)).unwrap();
         assert_eq!(next.count, 1);
         let next = Collection::Set.next(&next, &[element(&["a"])], Some(2));

@@ -7,8 +7,8 @@ use std::path::Path;
 use domicile_api::rights_targets::files;
 use domicile_buckets::ObjectStoreClient;
 use domicile_buckets::http::HttpClient;
-use domicile_erasure::connector::Limits;
-use domicile_erasure::credentials::{authority, secret};
+use domicile_erasure::connector::ConnectorLimits;
+use domicile_erasure::credentials::{read_ca_bundle, read_secret};
 use domicile_ledger::failure::TargetError;
 use domicile_ledger::workflow_file::ObjectStore;
 use tokio::sync::Mutex;
@@ -21,16 +21,16 @@ pub async fn open(
     place: &ObjectStore,
     credentials: &Path,
     kept: &Kept,
-    limits: &Limits,
+    limits: &ConnectorLimits,
 ) -> Result<ObjectStoreClient, TargetError> {
-    let key = secret(credentials, files::ACCESS_KEY_ID)?;
-    let secret = secret(credentials, files::SECRET_ACCESS_KEY)?;
-    let ca = authority(credentials)?;
+    let key = read_secret(credentials, files::ACCESS_KEY_ID)?;
+    let secret = read_secret(credentials, files::SECRET_ACCESS_KEY)?;
+    let ca = read_ca_bundle(credentials)?;
     let mut kept = kept.lock().await;
     let http = match &*kept {
         Some((of, http)) if *of == ca => http.clone(),
         _ => {
-            let http = HttpClient::new(ca.as_deref(), limits.connect, limits.answer)?;
+            let http = HttpClient::new(ca.as_deref(), limits.connect, limits.response)?;
             *kept = Some((ca, http.clone()));
             http
         }

@@ -12,7 +12,7 @@ use serde_json::{Map, json};
 use super::copies::Copied;
 use super::reading::Locked;
 use super::settings::Replicas;
-use domicile_erasure::connector::{Presence, Residue, residue_or_assumed};
+use domicile_erasure::connector::{Presence, Residue, residue_or_default};
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::Evidence;
 
@@ -59,17 +59,17 @@ impl Known {
         }
         let copies = !self.amazon || self.replicas != Replicas::Nowhere || copied != Copied::No;
         let residue = (copies || self.residue.is_some())
-            .then(|| residue_or_assumed(self.residue, &mut said).until(self.at));
+            .then(|| residue_or_default(self.residue, &mut said).expires_at(self.at));
         let Some(until) = locked.until else {
             let evidence = Evidence(said);
             return Ok(Presence::Absent {
                 evidence,
-                bounded: residue,
+                residue_until: residue,
             });
         };
         said.insert("lockedVersions".into(), json!(locked.versions));
         said.insert("lockedUntil".into(), json!(until));
-        let after = |days: u32, from: Timestamp| Residue { days }.until(from);
+        let after = |days: u32, from: Timestamp| Residue { days }.expires_at(from);
         let removed = self
             .removes_old
             .map(|days| after(LIFECYCLE_DAYS, until.max(after(days, self.at))));
@@ -79,13 +79,13 @@ impl Known {
         if let Some(removed) = removed.or(stated) {
             let evidence = Evidence(said);
             let bounded = residue.max(Some(removed));
-            return Ok(Presence::Absent { evidence, bounded });
+            return Ok(Presence::Absent { evidence, residue_until: bounded });
         }
         if until <= after(PATIENCE_DAYS, self.at) {
             let left = until.duration_since(self.at).unsigned_abs() + Duration::from_secs(1);
-            return Ok(Presence::Unsettled {
+            return Ok(Presence::NotDurable {
                 evidence: Evidence(said),
-                again: left.min(DAY),
+                retry_after: left.min(DAY),
             });
         }
         let day = until.strftime("%Y-%m-%d");
@@ -123,7 +123,7 @@ mod tests {
         let versions = u64::from(locked.is_some());
         let until = locked.map(day);
         match known.ending(Locked { versions, until }, Copied::No) {
-            Ok(Presence::Absent { bounded, .. }) => Some(bounded),
+            Ok(Presence::Absent { residue_until: bounded, .. }) => Some(bounded),
             _ => None,
         }
     }
@@ -153,7 +153,7 @@ mod tests {
             (Copied::Untold, Some(day(130)), Some("could not be read")),
         ] {
             match known(|_| ()).ending(Locked::default(), copied).unwrap() {
-                Presence::Absent { bounded, evidence } => {
+                Presence::Absent { residue_until: bounded, evidence } => {
                     assert_eq!(bounded, until);
                     let said = evidence.0.get("copiedTo").and_then(|said| said.as_str());
                     assert_eq!(said.is_some(), words.is_some(), "{said:?}");
@@ -182,11 +182,11 @@ mod tests {
         };
         let soon = day(100) + jiff::SignedDuration::from_secs(60);
         match known(|_| ()).ending(locked(soon), Copied::No).unwrap() {
-            Presence::Unsettled { again, .. } => assert_eq!(again, Duration::from_secs(61)),
+            Presence::NotDurable { retry_after: again, .. } => assert_eq!(again, Duration::from_secs(61)),
             other => panic!("{other:?}"),
         }
         match known(|_| ()).ending(locked(day(110)), Copied::No).unwrap() {
-            Presence::Unsettled { again, evidence } => {
+            Presence::NotDurable { retry_after: again, evidence } => {
                 assert_eq!(again, DAY);
                 assert_eq!(evidence.0["lockedVersions"], 1);
             }

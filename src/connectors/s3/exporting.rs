@@ -44,10 +44,10 @@ pub async fn export(
                 let Some(mut content) = content(store, &entry.version).await? else {
                     continue;
                 };
-                to.file(&name).await?;
+                to.start_file(&name).await?;
                 while let Some(bytes) = content.next_chunk().await? {
                     exported.bytes += u64::try_from(bytes.len()).unwrap_or(0);
-                    to.bytes(&bytes).await?;
+                    to.write_bytes(&bytes).await?;
                 }
                 if let Some(count) = exported.versions.get_mut(place.name) {
                     *count += 1;

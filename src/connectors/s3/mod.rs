@@ -34,7 +34,7 @@ use self::settings::{removes_old, replicas};
 use self::walking::Person;
 use domicile_buckets::ObjectStoreClient;
 use domicile_erasure::connector::{
-    Answer, Connector, Limits, Presence, Residue, Subject, in_order, residue_of,
+    SubjectResults, Connector, ConnectorLimits, Presence, Residue, Subject, merge_results, declared_residue,
 };
 use domicile_erasure::export::ExportWriter;
 use domicile_ledger::failure::TargetError;
@@ -48,7 +48,7 @@ pub struct S3 {
     credentials: PathBuf,
     names: Vec<Name>,
     residue: Option<Residue>,
-    limits: Limits,
+    limits: ConnectorLimits,
     eraser: Kept,
     prober: Kept,
 }
@@ -59,7 +59,7 @@ impl S3 {
         target: &Target,
         place: &ObjectStore,
         credentials: &Path,
-        limits: Limits,
+        limits: ConnectorLimits,
     ) -> anyhow::Result<Self> {
         let prefixes = place.prefixes.iter().map(|text| Name::parse(text, true));
         let objects = place.objects.iter().map(|text| Name::parse(text, false));
@@ -67,7 +67,7 @@ impl S3 {
             place: place.clone(),
             credentials: credentials.join(&target.name),
             names: prefixes.chain(objects).collect::<anyhow::Result<_>>()?,
-            residue: residue_of(target),
+            residue: declared_residue(target),
             limits,
             eraser: Kept::default(),
             prober: Kept::default(),
@@ -95,14 +95,14 @@ impl S3 {
         (people, failures)
     }
 
-    async fn erase_all(&self, subjects: &[Subject<'_>]) -> Result<Answer<Evidence>, TargetError> {
+    async fn erase_all(&self, subjects: &[Subject<'_>]) -> Result<SubjectResults<Evidence>, TargetError> {
         let (people, failures) = self.people(subjects);
         if people.is_empty() {
-            return Ok(in_order(failures, []));
+            return Ok(merge_results(failures, []));
         }
         let store = self.store(&self.eraser).await?;
         // Some objects may have been deleted before the failure.
-        let erased = erase(&store, &people, self.names.len(), self.limits.whole).await;
+        let erased = erase(&store, &people, self.names.len(), self.limits.operation).await;
         let erased = erased.map_err(TargetError::mark_maybe_applied)?;
         let answers = erased.into_iter().map(|erased| {
             let erased = erased?;
@@ -114,7 +114,7 @@ impl S3 {
             }
             Ok(evidence)
         });
-        Ok(in_order(failures, answers))
+        Ok(merge_results(failures, answers))
     }
 
     fn evidence(&self, erased: &Erased) -> Evidence {
@@ -152,17 +152,17 @@ impl S3 {
         &self,
         subjects: &[Subject<'_>],
         erased: &[Evidence],
-    ) -> Result<Answer<Presence>, TargetError> {
+    ) -> Result<SubjectResults<Presence>, TargetError> {
         let (people, failures) = self.people(subjects);
         let asked = failures.iter().enumerate().filter(|(_, f)| f.is_none());
         let copied = asked.map(|(place, _)| Copied::read(erased.get(place)));
         let copied: Vec<Copied> = copied.collect();
         if people.is_empty() {
-            return Ok(in_order(failures, []));
+            return Ok(merge_results(failures, []));
         }
         let store = self.store(&self.prober).await?;
         let at = Timestamp::now();
-        let seen = read(&store, &people, self.limits.whole).await?;
+        let seen = read(&store, &people, self.limits.operation).await?;
         let locked = seen.iter().flatten().any(|left| left.until.is_some());
         let known = Known {
             at,
@@ -180,10 +180,10 @@ impl S3 {
             .zip(copied)
             .map(|(left, copied)| match left {
                 Ok(left) => known.ending(left, copied),
-                Err(Stop::There) => Ok(Presence::StillThere),
+                Err(Stop::There) => Ok(Presence::Present),
                 Err(Stop::Failed(failure)) => Err(failure),
             });
-        Ok(in_order(failures, answers))
+        Ok(merge_results(failures, answers))
     }
 }
 
@@ -191,7 +191,7 @@ impl Connector for S3 {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Answer<Evidence>, TargetError>> {
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
         self.erase_all(subjects).boxed()
     }
 
@@ -199,7 +199,7 @@ impl Connector for S3 {
         &'a self,
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
-    ) -> BoxFuture<'a, Result<Answer<Presence>, TargetError>> {
+    ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
         self.probe_all(subjects, erased).boxed()
     }
 

@@ -10,7 +10,7 @@ use super::names::Name;
 use super::settings::{Replicas, removes_old, replicas};
 use crate::legacy_text;
 use domicile_buckets::{XmlElement, S3Error, ObjectPath, S3Request, ObjectStoreClient, ObjectVersion, parse_bucket_location};
-use domicile_erasure::connector::ASSUMED_DAYS;
+use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::{Finding, Severity};
 
@@ -122,7 +122,7 @@ impl S3 {
                 Severity::Advice,
                 format!(
                     "the object store does not report how long deleted objects remain on its disks and in snapshots. Set residueDays to \
-                     that number of days. Without residueDays, Domicile assumes {ASSUMED_DAYS} days"
+                     that number of days. Without residueDays, Domicile assumes {DEFAULT_RESIDUE_DAYS} days"
                 ),
             ));
         }

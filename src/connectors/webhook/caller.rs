@@ -13,8 +13,8 @@ use super::answers::{OfPerson, understand};
 use super::message::{Keys, Message, Person, Unanswered};
 use domicile_api::rights_targets::files;
 use domicile_buckets::http::HttpClient;
-use domicile_erasure::connector::Limits;
-use domicile_erasure::credentials::{authority, secret};
+use domicile_erasure::connector::ConnectorLimits;
+use domicile_erasure::credentials::{read_ca_bundle, read_secret};
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// One of the service's URLs.
@@ -38,12 +38,12 @@ impl Caller {
     async fn write(
         &self,
         credentials: &Path,
-        limits: &Limits,
+        limits: &ConnectorLimits,
         to: Endpoint<'_>,
         message: &Message,
     ) -> Result<(HttpClient, RequestBuilder), TargetError> {
-        let keys = Keys::parse(&secret(credentials, files::SIGNING_KEY)?)?;
-        let ca = authority(credentials)?;
+        let keys = Keys::parse(&read_secret(credentials, files::SIGNING_KEY)?)?;
+        let ca = read_ca_bundle(credentials)?;
         let url = Url::parse(to.url).map_err(|_| {
             TargetError::new(
                 FailureReason::Missing,
@@ -54,7 +54,7 @@ impl Caller {
         let http = match &*kept {
             Some((of, http)) if *of == ca => http.clone(),
             _ => {
-                let http = HttpClient::new(ca.as_deref(), limits.connect, limits.answer)?;
+                let http = HttpClient::new(ca.as_deref(), limits.connect, limits.response)?;
                 *kept = Some((ca, http.clone()));
                 http
             }
@@ -75,7 +75,7 @@ impl Caller {
     pub async fn ask<S: OfPerson>(
         &self,
         credentials: &Path,
-        limits: &Limits,
+        limits: &ConnectorLimits,
         to: Endpoint<'_>,
         people: &[&Person<'_>],
     ) -> Result<Vec<S>, TargetError> {
@@ -93,7 +93,7 @@ impl Caller {
     pub async fn export(
         &self,
         credentials: &Path,
-        limits: &Limits,
+        limits: &ConnectorLimits,
         to: Endpoint<'_>,
         person: &Person<'_>,
     ) -> Result<domicile_buckets::http::StreamingResponse, TargetError> {

@@ -112,7 +112,7 @@ impl<'a> Lines<'a> {
             } => {
                 self.file = None;
                 self.records += 1;
-                self.to.record(&collection, &Value::Object(record)).await
+                self.to.write_record(&collection, &Value::Object(record)).await
             }
             Line {
                 collection: None,
@@ -125,11 +125,11 @@ impl<'a> Lines<'a> {
                     .decode(bytes)
                     .map_err(|_| odd("a file chunk of the export is not valid base64"))?;
                 if self.file.as_ref() != Some(&file) {
-                    self.to.file(&file).await?;
+                    self.to.start_file(&file).await?;
                     self.files += 1;
                     self.file = Some(file);
                 }
-                self.to.bytes(&bytes).await
+                self.to.write_bytes(&bytes).await
             }
             Line {
                 collection: None,

@@ -15,7 +15,7 @@ use ring::{digest, hmac};
 use serde::Serialize;
 use uuid::Uuid;
 
-use domicile_erasure::needs::wanted;
+use domicile_erasure::needs::required_value;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 const KEY_BEGINS: &str = "whsec_";
@@ -33,7 +33,7 @@ impl<'a> Person<'a> {
     /// Selects the identifiers in `names`. Fails if one is missing.
     pub fn new(names: &'a [String], identifiers: &'a Identifiers) -> Result<Self, TargetError> {
         let all = names.iter().map(|name| {
-            wanted(identifiers, name)?;
+            required_value(identifiers, name)?;
             Ok((name.as_str(), identifiers.values(name)))
         });
         Ok(Self(all.collect::<Result<_, TargetError>>()?))

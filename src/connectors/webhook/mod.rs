@@ -23,7 +23,7 @@ use self::caller::{Caller, Endpoint};
 use self::exporting::Lines;
 use self::message::Person;
 use domicile_erasure::connector::{
-    Answer, Connector, Limits, Presence, Residue, Subject, residue_of, residue_or_assumed,
+    SubjectResults, Connector, ConnectorLimits, Presence, Residue, Subject, declared_residue, residue_or_default,
 };
 use domicile_erasure::export::ExportWriter;
 use domicile_ledger::failure::{TargetError, FailureReason};
@@ -38,7 +38,7 @@ pub struct Webhook {
     /// The directory that holds `signing-key` and optionally `ca.crt`.
     credentials: PathBuf,
     residue: Option<Residue>,
-    limits: Limits,
+    limits: ConnectorLimits,
     eraser: Caller,
     prober: Caller,
 }
@@ -49,7 +49,7 @@ impl Webhook {
         target: &Target,
         service: &Service,
         credentials: &Path,
-        limits: Limits,
+        limits: ConnectorLimits,
     ) -> anyhow::Result<Self> {
         anyhow::ensure!(
             !service.identifiers.is_empty(),
@@ -59,9 +59,9 @@ impl Webhook {
         Ok(Self {
             service: service.clone(),
             credentials: credentials.join(&target.name),
-            residue: residue_of(target),
-            limits: Limits {
-                answer: Duration::from_secs(seconds),
+            residue: declared_residue(target),
+            limits: ConnectorLimits {
+                response: Duration::from_secs(seconds),
                 ..limits
             },
             eraser: Caller::default(),
@@ -85,7 +85,7 @@ impl Webhook {
         &self,
         (caller, endpoint): (&Caller, Endpoint<'_>),
         subjects: &[Subject<'_>],
-    ) -> Result<Answer<S>, TargetError> {
+    ) -> Result<SubjectResults<S>, TargetError> {
         let names = &self.service.identifiers;
         let people = subjects.iter().map(|s| Person::new(names, s.identifiers));
         let people: Vec<Result<Person<'_>, TargetError>> = people.collect();
@@ -96,10 +96,10 @@ impl Webhook {
         let mut end = None;
         let begun = Instant::now();
         for some in different.chunks(MOST_PEOPLE) {
-            if begun.elapsed() > self.limits.whole {
+            if begun.elapsed() > self.limits.operation {
                 let words = format!(
                     "timed out after {}s before all data subjects of the batch were sent to the webhook",
-                    self.limits.whole.as_secs()
+                    self.limits.operation.as_secs()
                 );
                 end = Some(TargetError::new(FailureReason::Timeout, words));
                 break;
@@ -126,7 +126,7 @@ impl Webhook {
         Ok(answers.collect())
     }
 
-    async fn erase_all(&self, subjects: &[Subject<'_>]) -> Result<Answer<Evidence>, TargetError> {
+    async fn erase_all(&self, subjects: &[Subject<'_>]) -> Result<SubjectResults<Evidence>, TargetError> {
         let answers = self.ask::<Erased>(self.eraser(), subjects).await?;
         let evidence = answers.into_iter().map(|answer| {
             let found = match answer?.state {
@@ -146,14 +146,14 @@ impl Webhook {
         Ok(evidence.collect())
     }
 
-    async fn probe_all(&self, subjects: &[Subject<'_>]) -> Result<Answer<Presence>, TargetError> {
+    async fn probe_all(&self, subjects: &[Subject<'_>]) -> Result<SubjectResults<Presence>, TargetError> {
         let answers = self.ask::<Probed>(self.prober(), subjects).await?;
         let now = Timestamp::now();
         let presences = answers.into_iter().map(|answer| {
             let answer = answer?;
             Ok(match answer.state {
                 Being::Gone => self.absent(answer.until, now),
-                Being::StillThere => Presence::StillThere,
+                Being::StillThere => Presence::Present,
             })
         });
         Ok(presences.collect())
@@ -165,14 +165,14 @@ impl Webhook {
         let mut said = Map::new();
         said.insert("readAt".into(), json!(now));
         said.insert("readFrom".into(), json!("the service's probeURL"));
-        let own = self.residue.map(|residue| residue.until(now));
+        let own = self.residue.map(|residue| residue.expires_at(now));
         let bounded = match until {
             Some(until) => own.max(Some(until)).filter(|until| *until > now),
-            None => Some(residue_or_assumed(self.residue, &mut said).until(now)),
+            None => Some(residue_or_default(self.residue, &mut said).expires_at(now)),
         };
         Presence::Absent {
             evidence: Evidence(said),
-            bounded,
+            residue_until: bounded,
         }
     }
 
@@ -195,7 +195,7 @@ impl Webhook {
             .prober
             .export(&self.credentials, &self.limits, endpoint, &person);
         let lines = Lines::new(to);
-        lines.all(asking.await?, self.limits.whole).await
+        lines.all(asking.await?, self.limits.operation).await
     }
 
     /// Sends empty erase and probe requests to check that the service is reachable, accepts the
@@ -224,7 +224,7 @@ impl Connector for Webhook {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Answer<Evidence>, TargetError>> {
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
         self.erase_all(subjects).boxed()
     }
 
@@ -232,7 +232,7 @@ impl Connector for Webhook {
         &'a self,
         subjects: &'a [Subject<'a>],
         _: &'a [Evidence],
-    ) -> BoxFuture<'a, Result<Answer<Presence>, TargetError>> {
+    ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
         self.probe_all(subjects).boxed()
     }
 

@@ -18,7 +18,7 @@ use self::redaction::{Redactor, covers};
 use self::secrets::{SecretScanner, unwithheld_secrets};
 use self::selectors::{Layout, Selector, cursors, resolve, table_names};
 use domicile_erasure::export::{ExportWriter, TableColumns};
-use domicile_erasure::{Answer, Connector, Presence, Residue, Subject};
+use domicile_erasure::{SubjectResults, Connector, Presence, Residue, Subject};
 use domicile_ledger::export_omissions::WITHHOLD_ALL;
 use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::{Evidence, Finding, Severity};
@@ -100,7 +100,7 @@ impl Connector for Withholding {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Answer<Evidence>, TargetError>> {
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
         self.inner.erase(subjects)
     }
 
@@ -108,7 +108,7 @@ impl Connector for Withholding {
         &'a self,
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
-    ) -> BoxFuture<'a, Result<Answer<Presence>, TargetError>> {
+    ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
         self.inner.probe(subjects, erased)
     }
 
@@ -153,7 +153,7 @@ fn dropped<'a>() -> BoxFuture<'a, Result<(), TargetError>> {
 }
 
 impl ExportWriter for ExportFilter<'_> {
-    fn record<'a>(
+    fn write_record<'a>(
         &'a mut self,
         collection: &'a str,
         record: &'a Value,
@@ -168,22 +168,22 @@ impl ExportWriter for ExportFilter<'_> {
             .scan(collection, redacted.as_ref().unwrap_or(record));
         async move {
             self.to
-                .record(collection, redacted.as_ref().unwrap_or(record))
+                .write_record(collection, redacted.as_ref().unwrap_or(record))
                 .await
         }
         .boxed()
     }
 
-    fn file<'a>(&'a mut self, name: &'a str) -> BoxFuture<'a, Result<(), TargetError>> {
+    fn start_file<'a>(&'a mut self, name: &'a str) -> BoxFuture<'a, Result<(), TargetError>> {
         self.dropping_file = self.withholds_all;
         if self.dropping_file {
             self.redactor.count(WITHHOLD_ALL);
             return dropped();
         }
-        self.to.file(name)
+        self.to.start_file(name)
     }
 
-    fn value_file<'a>(
+    fn start_value_file<'a>(
         &'a mut self,
         collection: &'a str,
         field: &'a [&'a str],
@@ -195,14 +195,14 @@ impl ExportWriter for ExportFilter<'_> {
         if self.dropping_file {
             return dropped();
         }
-        self.to.value_file(collection, field, name)
+        self.to.start_value_file(collection, field, name)
     }
 
-    fn bytes<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), TargetError>> {
+    fn write_bytes<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), TargetError>> {
         if self.dropping_file {
             return dropped();
         }
-        self.to.bytes(bytes)
+        self.to.write_bytes(bytes)
     }
 }
 

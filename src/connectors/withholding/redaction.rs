@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value};
 
 use super::selectors::{WILDCARD, matches};
-use domicile_erasure::plain::{is_opaque, of_json};
+use domicile_erasure::plain::{is_opaque, parse_json_lossless};
 use domicile_ledger::export_omissions::withheld_marker;
 
 /// The position of a `withhold` entry during the walk through a record.
@@ -50,7 +50,7 @@ pub fn embedded_json(text: &str) -> Option<Value> {
     let structured = text.trim_start().starts_with(['{', '[']);
     // The first parse rejects excessive nesting, which bounds the callers' recursion. The second keeps numbers exact.
     let valid = structured && serde_json::from_str::<Value>(text).is_ok();
-    valid.then(|| of_json(text)).flatten()
+    valid.then(|| parse_json_lossless(text)).flatten()
 }
 
 /// Redacts the records of one export.

@@ -8,57 +8,57 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::JoinError;
-use crate::key_names::{NameMatch, entity, is_generic, is_named_after, is_variant_of, match_name};
-use crate::kinds::plain;
+use crate::key_names::{NameMatch, entity_name, is_generic, is_named_after, is_variant_of, match_name};
+use crate::kinds::normalize_name;
 use crate::rule_graph::{ForeignKey, RuleGraph, reachable};
 
 /// A table ID and the name of one of the table's columns.
-type Column<'a> = (u32, &'a String);
+type ColumnRef<'a> = (u32, &'a String);
 
 /// Like [`match_name`], but `user_id` is unrelated to a table `group_users` that refers to `users` or `auth_user`.
 fn match_table(graph: &RuleGraph<'_>, name: &str, table: u32) -> NameMatch {
     let mut parents = graph.outgoing(table).iter().map(|key| key.parent);
-    let found = match_name(name, graph.name(table));
-    if found == NameMatch::Suffix
-        && parents.any(|p| p != table && is_named_after(name, graph.name(p)))
+    let name_match = match_name(name, graph.table_name(table));
+    if name_match == NameMatch::Suffix
+        && parents.any(|p| p != table && is_named_after(name, graph.table_name(p)))
     {
         return NameMatch::Unrelated;
     }
-    found
+    name_match
 }
 
 /// Returns whether the names of two columns indicate that `column` holds the values of `other`.
-fn is_named_like(graph: &RuleGraph<'_>, column: Column<'_>, other: Column<'_>) -> bool {
+fn is_named_like(graph: &RuleGraph<'_>, column: ColumnRef<'_>, other: ColumnRef<'_>) -> bool {
     // `users.user_id` is named after its own table rather than after `admin_users`.
-    let required = match_name(column.1, graph.name(column.0)).max(NameMatch::Suffix);
+    let required = match_name(column.1, graph.table_name(column.0)).max(NameMatch::Suffix);
     match_table(graph, column.1, other.0) >= required
-        || (plain(column.1) == plain(other.1) && !is_generic(column.1))
+        || (normalize_name(column.1) == normalize_name(other.1) && !is_generic(column.1))
 }
 
-fn is_referenced(graph: &RuleGraph<'_>, (table, column): Column<'_>) -> bool {
+fn is_referenced(graph: &RuleGraph<'_>, (table, column): ColumnRef<'_>) -> bool {
     let mut keys = graph.incoming(table).iter();
     keys.any(|key| key.referenced.contains(column))
 }
 
-fn is_primary_key(graph: &RuleGraph<'_>, (table, column): Column<'_>) -> bool {
+fn is_primary_key(graph: &RuleGraph<'_>, (table, column): ColumnRef<'_>) -> bool {
     graph.primary_key(table) == Some(std::slice::from_ref(column))
 }
 
 /// Returns whether the database generates the two keys independently of each other. Archives and
 /// shards are exempt: they copy the original's column definition, but hold the original's keys.
-fn are_numbered_separately(graph: &RuleGraph<'_>, key: Column<'_>, original: Column<'_>) -> bool {
+fn have_separate_sequences(graph: &RuleGraph<'_>, key: ColumnRef<'_>, original: ColumnRef<'_>) -> bool {
     graph.is_auto_increment(key.0, key.1)
         && graph.is_auto_increment(original.0, original.1)
-        && !is_variant_of(graph.name(key.0), graph.name(original.0))
+        && !is_variant_of(graph.table_name(key.0), graph.table_name(original.0))
 }
 
 /// Checks a `follow` that compares `column`, which has no foreign key, with the primary key `id` of the followed table.
 pub(super) fn check_undeclared_join(
     graph: &RuleGraph<'_>,
-    column: Column<'_>,
-    id: Column<'_>,
+    column: ColumnRef<'_>,
+    id: ColumnRef<'_>,
 ) -> Result<(), String> {
-    let (table, followed) = (graph.name(column.0), graph.name(id.0));
+    let (table, followed) = (graph.table_name(column.0), graph.table_name(id.0));
     let reverse = graph.incoming(column.0).iter().filter(|k| k.child == id.0);
     let reverse: Vec<_> = reverse.collect();
     let shares_key = |key: &&ForeignKey<'_>| key.pairs().any(|pair| pair == (id.1, column.1));
@@ -83,7 +83,7 @@ pub(super) fn check_undeclared_join(
         .any(|k| k.referenced == std::slice::from_ref(column.1));
     let uses_foreign_keys = !incoming.is_empty() || !graph.outgoing(column.0).is_empty();
     let is_own_key = referenced_alone
-        || are_numbered_separately(graph, column, id)
+        || have_separate_sequences(graph, column, id)
         || (is_primary_key(graph, column)
             && (uses_foreign_keys || is_named_after(column.1, table)))
         || (uses_foreign_keys && is_surrogate_in_primary_key(graph, column));
@@ -99,32 +99,32 @@ pub(super) fn check_undeclared_join(
 
 /// Returns whether a column of a (composite) primary key is named like the table's own key: `id`,
 /// or `address_id` in `address`.
-fn is_surrogate_in_primary_key(graph: &RuleGraph<'_>, (table, column): Column<'_>) -> bool {
+fn is_surrogate_in_primary_key(graph: &RuleGraph<'_>, (table, column): ColumnRef<'_>) -> bool {
     graph
         .primary_key(table)
         .is_some_and(|key| key.contains(column))
-        && (is_generic(column) || is_named_after(column, graph.name(table)))
+        && (is_generic(column) || is_named_after(column, graph.table_name(table)))
 }
 
 /// Returns the keys whose values a column holds: the ends of its foreign key chains, or the column
 /// itself if it is a key.
-fn origins<'a>(graph: &RuleGraph<'a>, column: Column<'a>) -> BTreeSet<Column<'a>> {
-    let (mut origins, mut visited, mut open) = (BTreeSet::new(), BTreeSet::new(), vec![column]);
-    while let Some(column) = open.pop() {
+fn origin_keys<'a>(graph: &RuleGraph<'a>, column: ColumnRef<'a>) -> BTreeSet<ColumnRef<'a>> {
+    let (mut origins, mut visited, mut pending) = (BTreeSet::new(), BTreeSet::new(), vec![column]);
+    while let Some(column) = pending.pop() {
         if !visited.insert(column) {
             continue;
         }
-        let before = open.len();
+        let pending_len = pending.len();
         for key in graph.outgoing(column.0) {
             let pairs = key.columns.iter().zip(key.referenced);
-            let parents = pairs.filter(|(own, _)| *own == column.1);
-            open.extend(parents.map(|(_, referenced)| (key.parent, referenced)));
+            let parents = pairs.filter(|(child_column, _)| *child_column == column.1);
+            pending.extend(parents.map(|(_, referenced)| (key.parent, referenced)));
         }
         let is_key = is_referenced(graph, column)
             || is_primary_key(graph, column)
             || graph.is_auto_increment(column.0, column.1)
             || is_surrogate_in_primary_key(graph, column);
-        if open.len() == before && is_key {
+        if pending.len() == pending_len && is_key {
             origins.insert(column);
         }
     }
@@ -134,10 +134,10 @@ fn origins<'a>(graph: &RuleGraph<'a>, column: Column<'a>) -> BTreeSet<Column<'a>
 /// A key column that a `where` compares with an identifier, directly or through foreign keys.
 struct KeyMatch<'a> {
     rule: usize,
-    column: Column<'a>,
-    origins: BTreeSet<Column<'a>>,
+    column: ColumnRef<'a>,
+    origins: BTreeSet<ColumnRef<'a>>,
     /// How closely the key's name matches the identifier's.
-    naming: NameMatch,
+    name_match: NameMatch,
 }
 
 /// Key matches, grouped by identifier and schema.
@@ -150,16 +150,16 @@ pub(super) fn check_identifiers(graph: &RuleGraph<'_>) -> Result<(), JoinError> 
     for (rule, listed) in graph.rules.iter().enumerate() {
         for (column, identifier) in &listed.rule.columns {
             let column = (listed.table, column);
-            let origins = origins(graph, column);
-            let namings = origins.iter().map(|&(table, key)| {
-                if plain(key) == plain(identifier) && !is_generic(key) {
+            let origins = origin_keys(graph, column);
+            let name_matches = origins.iter().map(|&(table, key)| {
+                if normalize_name(key) == normalize_name(identifier) && !is_generic(key) {
                     NameMatch::Exact
                 } else {
                     match_table(graph, identifier, table)
                 }
             });
             // A column without origins is not a key.
-            if let Some(naming) = namings.max() {
+            if let Some(name_match) = name_matches.max() {
                 let schema = graph.schema(listed.rule);
                 matches
                     .entry((identifier, schema))
@@ -167,7 +167,7 @@ pub(super) fn check_identifiers(graph: &RuleGraph<'_>) -> Result<(), JoinError> 
                     .push(KeyMatch {
                         rule,
                         column,
-                        naming,
+                        name_match,
                         origins,
                     });
             }
@@ -185,14 +185,14 @@ fn check_across_schemas(graph: &RuleGraph<'_>, matches: &KeyMatches<'_>) -> Resu
     // Keep one match for each key, so that the work is not quadratic in the number of tenants.
     let mut by_table: BTreeMap<(&String, u32), Vec<(&String, &KeyMatch<'_>)>> = BTreeMap::new();
     for ((identifier, schema), matches) in matches {
-        for found in matches {
-            for (table, _) in &found.origins {
-                let known = by_table.entry((*identifier, *table)).or_default();
-                if known
+        for key_match in matches {
+            for (table, _) in &key_match.origins {
+                let entries = by_table.entry((*identifier, *table)).or_default();
+                if entries
                     .iter()
-                    .all(|(_, other)| other.origins != found.origins)
+                    .all(|(_, other)| other.origins != key_match.origins)
                 {
-                    known.push((schema, found));
+                    entries.push((schema, key_match));
                 }
             }
         }
@@ -219,12 +219,12 @@ fn check_matches(
     matches: &[&KeyMatch<'_>],
 ) -> Result<(), JoinError> {
     // The identifier is meant for the keys that are named most like it.
-    let best = matches.iter().map(|m| m.naming).max();
+    let best = matches.iter().map(|m| m.name_match).max();
     let any_intended = best > Some(NameMatch::Unrelated);
-    let anchors = || matches.iter().copied().filter(|m| Some(m.naming) == best);
+    let anchors = || matches.iter().copied().filter(|m| Some(m.name_match) == best);
     let suspects = matches.iter().copied();
-    for suspect in suspects.filter(|m| !any_intended || Some(m.naming) != best) {
-        let agrees = |anchor: &KeyMatch<'_>| !conflict(graph, identifier, anchor, suspect);
+    for suspect in suspects.filter(|m| !any_intended || Some(m.name_match) != best) {
+        let agrees = |anchor: &KeyMatch<'_>| !keys_conflict(graph, identifier, anchor, suspect);
         if any_intended && anchors().any(agrees) {
             continue;
         }
@@ -237,7 +237,7 @@ fn check_matches(
 
 /// Returns whether the keys show that `suspect` and `anchor` hold the surrogate keys of different
 /// entities.
-fn conflict(
+fn keys_conflict(
     graph: &RuleGraph<'_>,
     identifier: &str,
     anchor: &KeyMatch<'_>,
@@ -246,21 +246,21 @@ fn conflict(
     let parents = |table| graph.outgoing(table).iter().map(|key| key.parent);
     // Without a foreign key, only a table that the identifier is named after shows which entity the
     // identifier refers to.
-    let are_own_keys = |a: Column<'_>, s: Column<'_>| {
-        let naming = match_table(graph, identifier, a.0);
-        let (table, original) = (graph.name(s.0), graph.name(a.0));
-        (naming != NameMatch::Unrelated && are_numbered_separately(graph, s, a))
-            || (naming == NameMatch::Exact
+    let are_own_keys = |a: ColumnRef<'_>, s: ColumnRef<'_>| {
+        let name_match = match_table(graph, identifier, a.0);
+        let (table, original) = (graph.table_name(s.0), graph.table_name(a.0));
+        (name_match != NameMatch::Unrelated && have_separate_sequences(graph, s, a))
+            || (name_match == NameMatch::Exact
                 && is_named_after(s.1, table)
                 && !is_variant_of(table, original))
     };
-    let differ = |a: Column<'_>, s: Column<'_>| {
-        let leads = |from, to| from != to && reachable(from, parents).contains(&to);
+    let differ = |a: ColumnRef<'_>, s: ColumnRef<'_>| {
+        let reaches = |from, to| from != to && reachable(from, parents).contains(&to);
         a != s
-            && entity(s.1).is_some()
+            && entity_name(s.1).is_some()
             && !is_named_like(graph, s, a)
             && !is_named_like(graph, a, s)
-            && (is_referenced(graph, s) || are_own_keys(a, s) || leads(a.0, s.0) || leads(s.0, a.0))
+            && (is_referenced(graph, s) || are_own_keys(a, s) || reaches(a.0, s.0) || reaches(s.0, a.0))
     };
     let mut anchors = anchor.origins.iter();
     anchors.all(|a| suspect.origins.iter().all(|s| differ(*a, *s)))
@@ -272,16 +272,16 @@ fn conflict_error(
     anchor: &KeyMatch<'_>,
     suspect: &KeyMatch<'_>,
 ) -> JoinError {
-    let describe = |found: &KeyMatch<'_>| {
-        let origin = found.origins.first().map_or("", |o| graph.name(o.0));
-        let (table, column) = found.column;
+    let describe = |key_match: &KeyMatch<'_>| {
+        let origin = key_match.origins.first().map_or("", |o| graph.table_name(o.0));
+        let (table, column) = key_match.column;
         format!(
             "{}.{column}, which identifies rows of {origin}",
-            graph.name(table)
+            graph.table_name(table)
         )
     };
     let mut contradicting = vec![suspect.rule];
-    if anchor.naming == NameMatch::Unrelated {
+    if anchor.name_match == NameMatch::Unrelated {
         // The names do not show which of the two is wrong.
         contradicting.push(anchor.rule);
     }
@@ -293,6 +293,6 @@ fn conflict_error(
             describe(anchor),
             describe(suspect)
         ),
-        contradicting,
+        contradicting_rules: contradicting,
     }
 }

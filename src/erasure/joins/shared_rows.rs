@@ -6,7 +6,7 @@
 //! `referencedBy` requires one. Performs no I/O.
 
 use super::{Exclusions, Join, JoinError, RuleJoins, columns_by_table, source_rules};
-use crate::rule_graph::{ForeignKey, Listed, ReadAccess, RuleGraph, reachable};
+use crate::rule_graph::{ForeignKey, TableRule, ReadAccess, RuleGraph, reachable};
 
 /// A foreign key by which other rows can share a parent row.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,13 +16,13 @@ pub struct Referrer {
     /// The referencing table's name, as written in a workflow.
     pub name: String,
     /// Pairs of a column in the parent table and a column in the referencing table.
-    pub links: Vec<(String, String)>,
+    pub column_pairs: Vec<(String, String)>,
     /// The rules that find the data subject's own rows in the referencing table. Those rows do not
     /// count as sharing.
     pub own_rules: Vec<usize>,
 }
 
-fn links(key: &ForeignKey<'_>) -> Vec<(String, String)> {
+fn parent_child_pairs(key: &ForeignKey<'_>) -> Vec<(String, String)> {
     let pairs = key.pairs();
     pairs
         .map(|(child, parent)| (parent.clone(), child.clone()))
@@ -30,15 +30,15 @@ fn links(key: &ForeignKey<'_>) -> Vec<(String, String)> {
 }
 
 /// Resolves the joins of a rule's `referencedBy`.
-pub(super) fn joins(
+pub(super) fn referenced_by_joins(
     graph: &RuleGraph<'_>,
     index: usize,
-    own: &Listed<'_>,
+    listed: &TableRule<'_>,
 ) -> Result<Vec<Join>, JoinError> {
-    let name = &own.rule.table;
+    let name = &listed.rule.table;
     let mut joins = Vec::new();
-    for (child, columns) in columns_by_table(&own.rule.referenced_by) {
-        let Some(table) = graph.table_named(child) else {
+    for (child, columns) in columns_by_table(&listed.rule.referenced_by) {
+        let Some(table) = graph.table_by_name(child) else {
             return Err(JoinError::new(format!(
                 "referencedBy in the rule for {name} names {child}, but the target has no rule for {child}: add one"
             )));
@@ -50,7 +50,7 @@ pub(super) fn joins(
                  rule"
             )));
         }
-        if graph.identifies_subjects(own.table) {
+        if graph.identifies_subjects(listed.table) {
             return Err(JoinError::new(format!(
                 "referencedBy cannot be used for {name}: another rule identifies data subjects in that table, so the row of {name} that \
                  {child} refers to may belong to another data subject. Remove one of the two rules"
@@ -58,33 +58,33 @@ pub(super) fn joins(
         }
         let keys = || {
             graph
-                .incoming(own.table)
+                .incoming(listed.table)
                 .iter()
                 .filter(|k| k.child == table)
         };
-        let Some(key) = keys().find(|key| graph.is_referenced_by(own.rule, key)) else {
-            let named: Vec<&str> = columns.iter().map(|c| c.as_str()).collect();
-            let known: Vec<String> = keys()
+        let Some(key) = keys().find(|key| graph.is_referenced_by(listed.rule, key)) else {
+            let column_names: Vec<&str> = columns.iter().map(|c| c.as_str()).collect();
+            let existing_keys: Vec<String> = keys()
                 .map(|k| format!("({})", k.columns.join(", ")))
                 .collect();
-            let remedy = match known.as_slice() {
+            let remedy = match existing_keys.as_slice() {
                 [] => {
                     "add that foreign key, or use `follow` if the key points in the other direction"
                         .to_owned()
                 }
-                known => format!(
+                existing_keys => format!(
                     "referencedBy must list all columns of one existing foreign key. Use a separate rule for each key that you need: {}",
-                    known.join(", ")
+                    existing_keys.join(", ")
                 ),
             };
             return Err(JoinError::new(format!(
                 "referencedBy in the rule for {name} requires a foreign key from {child} ({}) to {name}, which does not exist: {remedy}",
-                named.join(", ")
+                column_names.join(", ")
             )));
         };
         joins.push(Join {
             rules: source_rules(graph, index, table)?,
-            links: links(key),
+            column_pairs: parent_child_pairs(key),
         });
     }
     Ok(joins)
@@ -99,9 +99,9 @@ pub(super) fn add_exclusions(
         if listed.rule.referenced_by.is_empty() {
             continue;
         }
-        let dependencies = |at: usize| {
+        let dependencies = |rule_index: usize| {
             resolved
-                .get(at)
+                .get(rule_index)
                 .into_iter()
                 .flat_map(RuleJoins::dependencies)
         };
@@ -110,8 +110,8 @@ pub(super) fn add_exclusions(
             if is_dependent(graph, key) {
                 continue;
             }
-            let name = graph.name(key.child);
-            if key.key.access == ReadAccess::None {
+            let name = graph.table_name(key.child);
+            if key.constraint.access == ReadAccess::None {
                 return Err(JoinError::new(format!(
                     "failed to check whether rows of {} are shared: the worker's role cannot read {} in all rows of {name}. Grant \
                      SELECT on those columns",
@@ -120,13 +120,13 @@ pub(super) fn add_exclusions(
                 )));
             }
             // A rule that depends on this one cannot be evaluated first. Its rows count as sharing, which erases less.
-            let own_rules = graph.own_rules_of(key.child).map(|(at, _)| at);
+            let own_rules = graph.own_rules_of(key.child).map(|(rule_index, _)| rule_index);
             exclusions.referrers.push(Referrer {
                 table: key.child,
                 name: name.to_owned(),
-                links: links(key),
+                column_pairs: parent_child_pairs(key),
                 own_rules: own_rules
-                    .filter(|at| !reachable(*at, dependencies).contains(&index))
+                    .filter(|rule_index| !reachable(*rule_index, dependencies).contains(&index))
                     .collect(),
             });
         }
@@ -135,9 +135,9 @@ pub(super) fn add_exclusions(
         let owners = graph.outgoing(listed.table).iter().filter(|key| {
             graph.has_own_rows(key.parent)
                 && !graph.is_shared_parent(key.parent)
-                && !graph.matches_by(listed.rule, key)
+                && !graph.covers_key(listed.rule, key)
         });
-        exclusions.unset_keys = owners.map(|key| key.columns.to_vec()).collect();
+        exclusions.null_keys = owners.map(|key| key.columns.to_vec()).collect();
         if let Some(rule) = resolved.get_mut(index) {
             rule.exclusions = exclusions;
         }
@@ -149,9 +149,9 @@ pub(super) fn add_exclusions(
 /// on an address: a rule erases them with the parent, and they have no other link to a data
 /// subject.
 fn is_dependent(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> bool {
-    let mut other_keys = graph.outgoing(key.child).iter().filter(|k| !k.is(key));
+    let mut other_keys = graph.outgoing(key.child).iter().filter(|k| !k.is_same(key));
     let mut rules = graph.own_rules_of(key.child);
     graph.has_own_rows(key.child)
-        && rules.all(|(_, rule)| rule.columns.is_empty() && graph.matches_by(rule, key))
+        && rules.all(|(_, rule)| rule.columns.is_empty() && graph.covers_key(rule, key))
         && !other_keys.any(|k| graph.has_own_rows(k.parent) || !graph.outgoing(k.parent).is_empty())
 }

@@ -4,17 +4,17 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::coverage::{self, TableColumns};
-use crate::rule_graph::{Key, OnDelete};
+use crate::coverage::{self, ColumnsByTable};
+use crate::rule_graph::{KeyConstraint, OnDelete};
 
-fn resolved(keys: &str, rules: &Value) -> Result<Vec<RuleJoins>, JoinError> {
+fn resolve_rules(keys: &str, rules: &Value) -> Result<Vec<RuleJoins>, JoinError> {
     with_graph(keys, rules, resolve)
 }
 
 /// Builds the graph of `rules` and of keys written as `table.column` (a primary key) or `table.column>parent.column`. `+` after a
 /// primary key makes its last column auto-increment, and `!` after a foreign key makes it `ON DELETE CASCADE`.
 fn with_graph<T>(keys: &str, rules: &Value, inspect: impl FnOnce(&RuleGraph<'_>) -> T) -> T {
-    let number = |name: &str| {
+    let table_id = |name: &str| {
         name.bytes()
             .fold(0_u32, |n, b| n.wrapping_mul(31).wrapping_add(b.into()))
     };
@@ -29,26 +29,26 @@ fn with_graph<T>(keys: &str, rules: &Value, inspect: impl FnOnce(&RuleGraph<'_>)
         let (key, on_delete) = key
             .strip_suffix('!')
             .map_or((key, OnDelete::Restrict), |key| (key, OnDelete::Cascade));
-        let (own, parent) = key
+        let (child, parent) = key
             .split_once('>')
             .map_or((key, None), |(a, b)| (a, Some(column(b))));
-        let (table_name, columns) = column(own.trim_end_matches('+'));
-        Key {
-            auto_increment: Vec::from_iter(columns.last().filter(|_| own.ends_with('+')).cloned()),
-            table: number(&table_name),
+        let (table_name, columns) = column(child.trim_end_matches('+'));
+        KeyConstraint {
+            auto_increment: Vec::from_iter(columns.last().filter(|_| child.ends_with('+')).cloned()),
+            table: table_id(&table_name),
             table_name,
             on_delete,
             columns,
             parent_name: parent.clone().unwrap_or_default().0,
-            refers_to: parent.map(|(name, columns)| (number(&name), columns)),
-            ..Key::default()
+            refers_to: parent.map(|(name, columns)| (table_id(&name), columns)),
+            ..KeyConstraint::default()
         }
     });
-    let keys: Vec<Key> = keys.collect();
+    let keys: Vec<KeyConstraint> = keys.collect();
     let rules: Vec<TableErasure> = serde_json::from_value(rules.clone()).unwrap();
-    let listed = rules.iter().map(|rule| Listed {
+    let listed = rules.iter().map(|rule| TableRule {
         rule,
-        table: number(&rule.table),
+        table: table_id(&rule.table),
     });
     inspect(&RuleGraph::new(listed.collect(), &keys, "public"))
 }
@@ -58,9 +58,9 @@ fn with_customer(rule: &Value) -> Value {
 }
 
 #[test]
-fn joins_between_the_keys_of_different_entities_are_refused() {
+fn rejects_joins_between_keys_of_different_entities() {
     let follow = |table, column: &str| json!({"table": table, "follow": {column: "customer"}});
-    let by = |table, column: &str| json!({"table": table, "where": {column: "customerId"}});
+    let matching = |table, column: &str| json!({"table": table, "where": {column: "customerId"}});
     let address = "address.id customer.home>address.id";
     let ticket = "ticket.id ticket.booking>booking.id booking.owner>customer.id";
     for (keys, rule, expected) in [
@@ -71,7 +71,7 @@ fn joins_between_the_keys_of_different_entities_are_refused() {
         ),
         (
             address,
-            by("address", "id"),
+            matching("address", "id"),
             "address.id, which identifies rows of address",
         ),
         (
@@ -84,10 +84,10 @@ fn joins_between_the_keys_of_different_entities_are_refused() {
             follow("ticket", "booking"),
             "refers to booking, not to customer",
         ),
-        (ticket, by("ticket", "id"), "identifies rows of ticket"),
+        (ticket, matching("ticket", "id"), "identifies rows of ticket"),
         (
             ticket,
-            by("ticket", "booking"),
+            matching("ticket", "booking"),
             "ticket.booking, which identifies rows of booking",
         ),
         (
@@ -102,7 +102,7 @@ fn joins_between_the_keys_of_different_entities_are_refused() {
         ),
         (
             "address.address_id",
-            by("address", "address_id"),
+            matching("address", "address_id"),
             "identifies rows of address",
         ),
         (
@@ -112,29 +112,29 @@ fn joins_between_the_keys_of_different_entities_are_refused() {
         ),
         (
             "address.id+",
-            by("address", "id"),
+            matching("address", "id"),
             "identifies rows of address",
         ),
         (
             "address.tenant,id+",
-            by("address", "id"),
+            matching("address", "id"),
             "identifies rows of address",
         ),
     ] {
-        let error = resolved(&format!("customer.id+ {keys}"), &with_customer(&rule)).unwrap_err();
+        let error = resolve_rules(&format!("customer.id+ {keys}"), &with_customer(&rule)).unwrap_err();
         assert!(
             error.message.contains(expected),
             "{rule}: {}",
             error.message
         );
-        assert_eq!(error.contradicting, [1], "{rule}");
+        assert_eq!(error.contradicting_rules, [1], "{rule}");
     }
 }
 
 #[test]
-fn undeclared_joins_that_no_key_contradicts_are_accepted() {
+fn accepts_undeclared_joins_that_no_key_contradicts() {
     let follow = |column: &str| json!({"table": "profile", "follow": {column: "customer"}});
-    let by = |column: &str| json!({"table": "profile", "where": {column: "customerId"}});
+    let matching = |column: &str| json!({"table": "profile", "where": {column: "customerId"}});
     for (keys, column) in [
         ("profile.id", "owner"),
         ("profile.id profile.buyer>customer.id", "seller"),
@@ -149,8 +149,8 @@ fn undeclared_joins_that_no_key_contradicts_are_accepted() {
         ),
         ("profile.id customer.id>profile.id", "id"),
     ] {
-        for rule in [follow(column), by(column)] {
-            let result = resolved(&format!("customer.id {keys}"), &with_customer(&rule));
+        for rule in [follow(column), matching(column)] {
+            let result = resolve_rules(&format!("customer.id {keys}"), &with_customer(&rule));
             assert!(result.is_ok(), "{keys}: {rule}: {result:?}");
         }
     }
@@ -159,11 +159,11 @@ fn undeclared_joins_that_no_key_contradicts_are_accepted() {
         {"table": "subscriber", "where": {"address": "email"}},
     ]);
     let natural_keys = "customer.email subscriber.address delivery.to>subscriber.address";
-    assert!(resolved(natural_keys, &by_email).is_ok());
+    assert!(resolve_rules(natural_keys, &by_email).is_ok());
 }
 
 #[test]
-fn archives_and_shards_may_have_an_auto_increment_key() {
+fn accepts_auto_increment_keys_in_archives_and_shards() {
     for tables in [
         ["customer", "customers_archive"],
         ["customer", "deleted_customers"],
@@ -173,44 +173,44 @@ fn archives_and_shards_may_have_an_auto_increment_key() {
     ] {
         let keys = tables.map(|table| format!("{table}.id+")).join(" ");
         let rules = tables.map(|table| json!({"table": table, "where": {"id": "customerId"}}));
-        let result = resolved(&keys, &json!(rules));
+        let result = resolve_rules(&keys, &json!(rules));
         assert!(result.is_ok(), "{keys}: {result:?}");
     }
 }
 
 #[test]
-fn an_auto_increment_key_may_be_the_source_of_a_shared_key() {
-    let by = |table, column: &str| json!({"table": table, "where": {column: "userId"}});
+fn accepts_auto_increment_key_as_source_of_shared_key() {
+    let matching = |table, column: &str| json!({"table": table, "where": {column: "userId"}});
     let backup = json!({"table": "users_backup", "follow": {"id": "users"}});
     for (keys, rules) in [
         (
             "accounts.id+ user_settings.user_id",
-            [by("accounts", "id"), by("user_settings", "user_id")],
+            [matching("accounts", "id"), matching("user_settings", "user_id")],
         ),
         (
             "accounts.id+ group_users.group_id,user_id",
-            [by("accounts", "id"), by("group_users", "user_id")],
+            [matching("accounts", "id"), matching("group_users", "user_id")],
         ),
         (
             "accounts.id+ users.id",
-            [by("accounts", "id"), by("users", "id")],
+            [matching("accounts", "id"), matching("users", "id")],
         ),
-        ("users.id+ users_backup.id+", [by("users", "id"), backup]),
+        ("users.id+ users_backup.id+", [matching("users", "id"), backup]),
     ] {
-        let result = resolved(keys, &json!(rules));
+        let result = resolve_rules(keys, &json!(rules));
         assert!(result.is_ok(), "{keys}: {result:?}");
     }
-    let rules = json!([by("users", "id"), by("user_sessions", "id")]);
+    let rules = json!([matching("users", "id"), matching("user_sessions", "id")]);
     assert_eq!(
-        resolved("users.id+ user_sessions.id+", &rules)
+        resolve_rules("users.id+ user_sessions.id+", &rules)
             .unwrap_err()
-            .contradicting,
+            .contradicting_rules,
         [1]
     );
 }
 
 #[test]
-fn a_reference_that_is_matched_in_part_leads_to_no_other_rows() {
+fn rejects_following_a_partly_matched_reference() {
     let keys = "users.region,id orders.id orders.shop>shop.id orders.region,seller>users.region,id \
                 orders.region,buyer>users.region,id line.orders>orders.id";
     let rules = json!([
@@ -218,11 +218,11 @@ fn a_reference_that_is_matched_in_part_leads_to_no_other_rows() {
         {"table": "orders", "where": {"shop": "shopId", "seller": "userId"}, "clearColumns": ["seller"]},
         {"table": "line", "follow": {"orders": "orders"}},
     ]);
-    assert_eq!(resolved(keys, &rules).unwrap_err().contradicting, [2]);
+    assert_eq!(resolve_rules(keys, &rules).unwrap_err().contradicting_rules, [2]);
 }
 
 #[test]
-fn rows_in_which_a_reference_is_cleared_lead_to_no_other_rows() {
+fn does_not_follow_rows_whose_reference_is_cleared() {
     let keys = "customer.id orders.id orders.buyer>customer.id orders.seller>customer.id line.orders>orders.id";
     let rules = |buyer: Value| {
         json!([
@@ -232,7 +232,7 @@ fn rows_in_which_a_reference_is_cleared_lead_to_no_other_rows() {
             {"table": "line", "follow": {"orders": "orders"}},
         ])
     };
-    let joins = resolved(
+    let joins = resolve_rules(
         keys,
         &rules(json!({"table": "orders", "where": {"buyer": "customerId"}})),
     )
@@ -242,13 +242,13 @@ fn rows_in_which_a_reference_is_cleared_lead_to_no_other_rows() {
     let cleared =
         json!({"table": "orders", "follow": {"buyer": "customer"}, "clearColumns": ["buyer"]});
     assert_eq!(
-        resolved(keys, &rules(cleared)).unwrap_err().contradicting,
+        resolve_rules(keys, &rules(cleared)).unwrap_err().contradicting_rules,
         [3]
     );
 }
 
 #[test]
-fn keys_in_different_schemas_are_compared_if_a_foreign_key_links_them() {
+fn compares_keys_across_schemas_linked_by_foreign_key() {
     let by_id = |table: &str| json!({"table": table, "where": {"id": "customerId"}});
     for (keys, table) in [
         ("geo.address.id customer.home>geo.address.id", "geo.address"),
@@ -257,21 +257,21 @@ fn keys_in_different_schemas_are_compared_if_a_foreign_key_links_them() {
             "sales.ticket",
         ),
     ] {
-        let error = resolved(
+        let error = resolve_rules(
             &format!("customer.id {keys}"),
             &with_customer(&by_id(table)),
         )
         .unwrap_err();
-        assert_eq!(error.contradicting, [1], "{table}: {}", error.message);
+        assert_eq!(error.contradicting_rules, [1], "{table}: {}", error.message);
     }
     let tenants = "plan.id a.contact.id a.contact.plan>plan.id a.note.about>a.contact.id \
                    b.contact.id b.contact.plan>plan.id b.note.about>b.contact.id";
-    let result = resolved(tenants, &json!([by_id("a.contact"), by_id("b.contact")]));
+    let result = resolve_rules(tenants, &json!([by_id("a.contact"), by_id("b.contact")]));
     assert!(result.is_ok(), "{result:?}");
 }
 
 #[test]
-fn a_cleared_column_that_may_name_the_owner_is_reported() {
+fn reports_cleared_column_that_may_identify_the_owner() {
     let keys = "customer.id orders.id orders.customer_id>customer.id line.orders>orders.id";
     let cleared = |clear: &[&str]| json!({"table": "orders", "where": {"customer_id": "customerId"}, "clearColumns": clear});
     let followed = json!({"table": "orders", "follow": {"customer_id": "customer"}, "clearColumns": ["customer_id"]});
@@ -294,7 +294,7 @@ fn a_cleared_column_that_may_name_the_owner_is_reported() {
             {"table": "line", "follow": {"orders": "orders"}},
         ]);
         let findings = with_graph(keys, &rules, |graph| {
-            coverage::findings(graph, &TableColumns::new())
+            coverage::findings(graph, &ColumnsByTable::new())
         });
         let deferrable = findings.iter().filter(|finding| finding.deferrable);
         let names: Vec<&str> = deferrable.filter_map(|f| f.about.as_deref()).collect();
@@ -303,13 +303,13 @@ fn a_cleared_column_that_may_name_the_owner_is_reported() {
 }
 
 #[test]
-fn omissions_block_an_erasure_that_would_remove_the_only_link_to_their_rows() {
+fn omission_blocks_erasure_that_removes_only_link_to_its_rows() {
     let keys = "customer.id address.id customer.home>address.id note.customer>customer.id";
     for (column, expected) in [("id", vec!["address"]), ("email", vec!["note", "address"])] {
         let rules =
             json!([{"table": "customer", "where": {column: "subject"}, "clearColumns": ["email"]}]);
         let findings = with_graph(keys, &rules, |graph| {
-            coverage::findings(graph, &TableColumns::new())
+            coverage::findings(graph, &ColumnsByTable::new())
         });
         assert_eq!(findings.len(), 2, "{findings:?}");
         let blocking = findings.iter().filter(|finding| finding.blocks_erasure);
@@ -319,7 +319,7 @@ fn omissions_block_an_erasure_that_would_remove_the_only_link_to_their_rows() {
 }
 
 #[test]
-fn a_table_whose_name_only_ends_like_the_identifier_is_checked() {
+fn checks_table_whose_name_only_ends_like_the_identifier() {
     for (subjects, key, other, foreign_key) in [
         ("users", "id", "group_users", "group_users.member>users.id"),
         (
@@ -342,7 +342,7 @@ fn a_table_whose_name_only_ends_like_the_identifier_is_checked() {
             {"table": other, "where": {"id": "userId"}},
         ]);
         assert_eq!(
-            resolved(&keys, &rules).unwrap_err().contradicting,
+            resolve_rules(&keys, &rules).unwrap_err().contradicting_rules,
             [1],
             "{keys}"
         );
@@ -352,11 +352,11 @@ fn a_table_whose_name_only_ends_like_the_identifier_is_checked() {
         {"table": "profile", "where": {"user_id": "userId"}},
     ]);
     let keys = "auth_user.id profile.user_id login.account>auth_user.id";
-    assert!(resolved(keys, &rules).is_ok());
+    assert!(resolve_rules(keys, &rules).is_ok());
 }
 
 #[test]
-fn a_key_to_the_owners_address_does_not_make_the_owner_a_reference() {
+fn key_to_owners_address_does_not_make_owner_a_reference() {
     let resolve_with = |column: &str, address_clears: &[&str]| {
         let keys = format!(
             "customer.id address.id orders.id address.customer_id>customer.id orders.{column}>customer.id \
@@ -368,7 +368,7 @@ fn a_key_to_the_owners_address_does_not_make_the_owner_a_reference() {
             {"table": "orders", "where": {column: "customerId"}, "clearColumns": [column]},
             {"table": "line", "follow": {"orders": "orders"}},
         ]);
-        resolved(&keys, &rules)
+        resolve_rules(&keys, &rules)
     };
     let joins = resolve_with("customer_id", &[]).unwrap();
     assert!(!joins[2].clears_reference);
@@ -378,46 +378,46 @@ fn a_key_to_the_owners_address_does_not_make_the_owner_a_reference() {
         resolve_with("seller_id", &[]),
         resolve_with("customer_id", &["customer_id"]),
     ] {
-        assert_eq!(result.unwrap_err().contradicting, [3]);
+        assert_eq!(result.unwrap_err().contradicting_rules, [3]);
     }
 }
 
-fn details(keys: &str, rules: &Value) -> String {
+fn finding_details(keys: &str, rules: &Value) -> String {
     let findings = with_graph(keys, rules, |graph| {
-        coverage::findings(graph, &TableColumns::new())
+        coverage::findings(graph, &ColumnsByTable::new())
     });
     Vec::from_iter(findings.into_iter().map(|finding| finding.detail)).join("\n")
 }
 
 #[test]
-fn a_tenant_column_alone_does_not_cover_a_composite_key() {
+fn tenant_column_alone_does_not_cover_composite_key() {
     let keys = "staff.tenant,id staff.tenant,manager>staff.tenant,id!";
     let rules = json!([{"table": "staff", "where": {"tenant": "tenant", "id": "staffId"}}]);
-    let found = details(keys, &rules);
+    let details = finding_details(keys, &rules);
     assert!(
-        found.contains("cascades to the rows of staff")
-            && found.ends_with("clearColumns: [manager]"),
-        "{found}"
+        details.contains("cascades to the rows of staff")
+            && details.ends_with("clearColumns: [manager]"),
+        "{details}"
     );
 
     let keys = "customer.tenant,id note.tenant,id note.tenant,customer>customer.tenant,id";
     let with_note = |columns: Value| {
         let customer = json!({"table": "customer", "where": {"tenant": "tenant", "id": "customerId"}, "clearColumns": ["name"]});
-        details(
+        finding_details(
             keys,
             &json!([customer, {"table": "note", "where": columns}]),
         )
     };
-    let found = with_note(json!({"tenant": "tenant", "email": "email"}));
+    let details = with_note(json!({"tenant": "tenant", "email": "email"}));
     assert!(
-        found.starts_with("rows of note refer to customer"),
-        "{found}"
+        details.starts_with("rows of note refer to customer"),
+        "{details}"
     );
     assert_eq!(with_note(json!({"customer": "customerId"})), "");
 }
 
 #[test]
-fn a_cascade_continues_through_rows_that_a_rule_only_anonymizes() {
+fn cascade_continues_through_anonymized_rows() {
     let comments = "customer.id post.id post.author>customer.id! comment.post>post.id! comment.writer>customer.id";
     let posts = |clear: &[&str]| {
         with_customer(
@@ -425,8 +425,8 @@ fn a_cascade_continues_through_rows_that_a_rule_only_anonymizes() {
         )
     };
     let report = "erasing a row of post also deletes the rows of comment";
-    assert!(details(comments, &posts(&["body"])).contains(report));
-    assert!(!details(comments, &posts(&["body", "author"])).contains(report));
+    assert!(finding_details(comments, &posts(&["body"])).contains(report));
+    assert!(!finding_details(comments, &posts(&["body", "author"])).contains(report));
 
     let referrals =
         "customer.id address.id customer.home>address.id! customer.referrer>customer.id!";
@@ -437,6 +437,6 @@ fn a_cascade_continues_through_rows_that_a_rule_only_anonymizes() {
         ])
     };
     let report = "cascades to the rows of customer that refer to it by referrer";
-    assert!(details(referrals, &customers(&["name"])).contains(report));
-    assert!(!details(referrals, &customers(&["name", "home"])).contains(report));
+    assert!(finding_details(referrals, &customers(&["name"])).contains(report));
+    assert!(!finding_details(referrals, &customers(&["name", "home"])).contains(report));
 }

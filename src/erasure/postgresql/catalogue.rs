@@ -8,8 +8,8 @@ use std::collections::HashMap;
 
 use tokio_postgres::Row;
 
-use super::statements::quote;
-pub use crate::rule_graph::Key;
+use super::statements::quote_ident;
+pub use crate::rule_graph::KeyConstraint;
 use domicile_api::rights_targets::TableErasure;
 use domicile_api::table_name::{self, split_or};
 
@@ -18,35 +18,35 @@ pub const DEFAULT_SCHEMA: &str = "public";
 
 /// A table's definition, and the worker's privileges on it.
 #[derive(Clone, Debug, Default)]
-pub struct Table {
+pub struct CatalogTable {
     pub oid: u32,
     /// `pg_class.relkind`.
-    pub kind: String,
+    pub relkind: String,
     /// Whether row-level security applies to the worker's role.
-    pub hides: bool,
+    pub row_security_active: bool,
     /// Whether the worker's role has `USAGE` on the table's schema.
-    pub usable: bool,
+    pub has_schema_usage: bool,
     /// Whether the worker's role has `DELETE` on the table.
     pub may_delete: bool,
     /// The columns that the rules name, by name.
-    pub columns: HashMap<String, ColumnType>,
+    pub columns: HashMap<String, CatalogColumn>,
 }
 
 /// A column's definition, and the worker's privileges on it.
 #[derive(Clone, Debug, Default)]
-pub struct ColumnType {
+pub struct CatalogColumn {
     pub type_schema: String,
     /// The name of the column's type, or of the base type for a domain.
     pub type_name: String,
     /// The labels of the column's type, if it is an enum.
-    pub labels: Option<Vec<String>>,
+    pub enum_labels: Option<Vec<String>>,
     /// The maximum length in characters, if the type has one.
-    pub longest: Option<usize>,
+    pub max_length: Option<usize>,
     /// The quoted name of the column's collation, unless it is the database default.
     pub collation: Option<String>,
     /// Whether the collation's version has changed since it was recorded, so that indexes may be in
     /// an outdated sort order.
-    pub resorted: bool,
+    pub collation_changed: bool,
     pub not_null: bool,
     /// Whether this is a generated column.
     pub generated: bool,
@@ -58,16 +58,16 @@ pub struct ColumnType {
 
 /// The catalog entries for a target's rules.
 #[derive(Clone, Debug, Default)]
-pub struct Catalogue {
+pub struct Catalog {
     /// The table of each rule, by rule index. A missing table has no entry.
-    pub tables: HashMap<usize, Table>,
+    pub tables: HashMap<usize, CatalogTable>,
     /// Keys of these tables, and foreign keys that refer to them. Empty if the rules imply no join.
-    pub keys: Vec<Key>,
+    pub keys: Vec<KeyConstraint>,
 }
 
 /// Splits a rule's table name into schema and table.
 #[must_use]
-pub fn split(name: &str) -> (String, String) {
+pub fn split_table_name(name: &str) -> (String, String) {
     split_or(DEFAULT_SCHEMA, name)
 }
 
@@ -75,20 +75,20 @@ pub fn split(name: &str) -> (String, String) {
 /// query.
 #[must_use]
 pub fn split_tables(rules: &[TableErasure]) -> (Vec<String>, Vec<String>) {
-    rules.iter().map(|rule| split(&rule.table)).unzip()
+    rules.iter().map(|rule| split_table_name(&rule.table)).unzip()
 }
 
 /// Quotes a rule's table name for use in SQL. Omits the schema if the rule does.
 #[must_use]
-pub fn in_statement(name: &str) -> String {
+pub fn quote_table_name(name: &str) -> String {
     match table_name::split(name) {
-        (Some(schema), table) => format!("{}.{}", quote(&schema), quote(&table)),
-        (None, table) => quote(&table),
+        (Some(schema), table) => format!("{}.{}", quote_ident(&schema), quote_ident(&table)),
+        (None, table) => quote_ident(&table),
     }
 }
 
 /// Selects the listed tables. Parameters: schemas and table names.
-pub const TABLES: &str = "SELECT w.n::pg_catalog.int4, c.oid, c.relkind::pg_catalog.text, \
+pub const TABLES_SQL: &str = "SELECT w.n::pg_catalog.int4, c.oid, c.relkind::pg_catalog.text, \
      pg_catalog.row_security_active(c.oid), pg_catalog.has_schema_privilege(c.relnamespace, 'USAGE'), \
      pg_catalog.has_table_privilege(c.oid, 'DELETE') \
      FROM ROWS FROM (unnest($1::pg_catalog.text[], $2::pg_catalog.text[])) WITH ORDINALITY AS w(s, t, n) \
@@ -99,7 +99,7 @@ pub const TABLES: &str = "SELECT w.n::pg_catalog.int4, c.oid, c.relkind::pg_cata
 /// Selects the columns that the rules name. Parameters: schemas, table names and column names.
 ///
 /// OID 100 is the default collation. For character types, `atttypmod` is the maximum length plus 4.
-pub const COLUMNS: &str = "WITH RECURSIVE seen AS ( \
+pub const COLUMNS_SQL: &str = "WITH RECURSIVE seen AS ( \
        SELECT a.attrelid, a.attname, a.attnotnull, a.attgenerated, a.atttypid, a.atttypmod, a.attcollation, \
          pg_catalog.has_column_privilege(a.attrelid, a.attnum, 'SELECT') AS may_select, \
          pg_catalog.has_column_privilege(a.attrelid, a.attnum, 'UPDATE') AS may_update \
@@ -134,53 +134,53 @@ pub const COLUMNS: &str = "WITH RECURSIVE seen AS ( \
 
 /// Selects all columns of a table in order, each with whether it has a variable length, is `bytea`
 /// (OID 17), is readable, and is `numeric` (OID 1700). Parameter: the table's OID.
-pub const ALL_COLUMNS: &str = "SELECT a.attname::pg_catalog.text, a.attlen OPERATOR(pg_catalog.<) 0, \
+pub const ALL_COLUMNS_SQL: &str = "SELECT a.attname::pg_catalog.text, a.attlen OPERATOR(pg_catalog.<) 0, \
      a.atttypid OPERATOR(pg_catalog.=) 17::pg_catalog.oid, pg_catalog.has_column_privilege(a.attrelid, a.attnum, 'SELECT'), \
      1700::pg_catalog.oid OPERATOR(pg_catalog.=) ANY (ARRAY[t.oid, t.typbasetype]) \
      FROM pg_catalog.pg_attribute AS a JOIN pg_catalog.pg_type AS t ON t.oid OPERATOR(pg_catalog.=) a.atttypid \
      WHERE a.attrelid OPERATOR(pg_catalog.=) $1 \
        AND a.attnum OPERATOR(pg_catalog.>) 0 AND NOT a.attisdropped ORDER BY a.attnum";
 
-impl Catalogue {
+impl Catalog {
     /// Parses the results of [`TABLES_SQL`] and [`COLUMNS_SQL`]. Leaves `keys` empty.
     pub fn from_rows(tables: &[Row], columns: &[Row]) -> Result<Self, tokio_postgres::Error> {
-        let mut by_oid: HashMap<u32, HashMap<String, ColumnType>> = HashMap::new();
+        let mut by_oid: HashMap<u32, HashMap<String, CatalogColumn>> = HashMap::new();
         for row in columns {
             let modifier: i32 = row.try_get(8)?;
-            let facts = ColumnType {
+            let column = CatalogColumn {
                 type_schema: row.try_get(2)?,
                 type_name: row.try_get(3)?,
                 not_null: row.try_get(4)?,
                 generated: row.try_get(5)?,
                 may_select: row.try_get(6)?,
                 may_update: row.try_get(7)?,
-                longest: usize::try_from(modifier)
+                max_length: usize::try_from(modifier)
                     .ok()
                     .and_then(|m| m.checked_sub(4)),
                 collation: row.try_get(9)?,
-                resorted: row.try_get(10)?,
-                labels: row.try_get(11)?,
+                collation_changed: row.try_get(10)?,
+                enum_labels: row.try_get(11)?,
             };
-            let of = by_oid.entry(row.try_get(0)?).or_default();
-            of.insert(row.try_get(1)?, facts);
+            let table_columns = by_oid.entry(row.try_get(0)?).or_default();
+            table_columns.insert(row.try_get(1)?, column);
         }
-        let mut seen = Self::default();
+        let mut catalog = Self::default();
         for row in tables {
-            let place: i32 = row.try_get(0)?;
+            let index: i32 = row.try_get(0)?;
             let oid = row.try_get(1)?;
-            let table = Table {
+            let table = CatalogTable {
                 oid,
-                kind: row.try_get(2)?,
-                hides: row.try_get(3)?,
-                usable: row.try_get(4)?,
+                relkind: row.try_get(2)?,
+                row_security_active: row.try_get(3)?,
+                has_schema_usage: row.try_get(4)?,
                 may_delete: row.try_get(5)?,
                 columns: by_oid.get(&oid).cloned().unwrap_or_default(),
             };
             // `WITH ORDINALITY` counts from 1.
-            if let Some(place) = usize::try_from(place).ok().and_then(|p| p.checked_sub(1)) {
-                seen.tables.insert(place, table);
+            if let Some(index) = usize::try_from(index).ok().and_then(|p| p.checked_sub(1)) {
+                catalog.tables.insert(index, table);
             }
         }
-        Ok(seen)
+        Ok(catalog)
     }
 }

@@ -3,16 +3,16 @@
 
 use postgres_protocol::escape::escape_literal;
 
-use super::statements::quote;
+use super::statements::quote_ident;
 
 /// The placeholder in `clearWith` that expands to a different random string in each row.
-const RANDOM: &str = "{random}";
+const RANDOM_PLACEHOLDER: &str = "{random}";
 /// The number of hex digits, taken from a random UUID, that replace the placeholder. Enough to
 /// avoid collisions in a large table.
 const RANDOM_LENGTH: usize = 16;
 
 /// Types with an equality operator, which a probe needs to recognize the replacement value.
-const COMPARABLE: [&str; 18] = [
+const COMPARABLE_TYPES: [&str; 18] = [
     "bool",
     "bytea",
     "date",
@@ -34,59 +34,59 @@ const COMPARABLE: [&str; 18] = [
 ];
 
 /// Date and time keywords that PostgreSQL evaluates relative to the current time.
-const MOVING: [&str; 4] = ["now", "today", "tomorrow", "yesterday"];
+const RELATIVE_TIME_KEYWORDS: [&str; 4] = ["now", "today", "tomorrow", "yesterday"];
 
 /// Returns the relative time keyword in a replacement for a date or time column. Such a value
 /// changes between the erasure and the probe, so the probe could not distinguish it from personal
 /// data.
 #[must_use]
-pub fn moving(with: &str, type_name: &str) -> Option<&'static str> {
+pub fn relative_time_keyword(replacement: &str, type_name: &str) -> Option<&'static str> {
     let is_time = type_name == "date" || type_name.starts_with("time");
-    let mut words = with.split(|c: char| !c.is_ascii_alphabetic());
-    let moving = |word: &str| MOVING.into_iter().find(|m| m.eq_ignore_ascii_case(word));
-    words.find_map(moving).filter(|_| is_time)
+    let mut words = replacement.split(|c: char| !c.is_ascii_alphabetic());
+    let as_keyword = |word: &str| RELATIVE_TIME_KEYWORDS.into_iter().find(|m| m.eq_ignore_ascii_case(word));
+    words.find_map(as_keyword).filter(|_| is_time)
 }
 
 /// A column to clear, and its replacement value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Clear {
+pub struct ClearedColumn {
     pub column: String,
-    written: Written,
+    replacement: Replacement,
 }
 
 /// The value that is written to a cleared column.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Written {
+enum Replacement {
     Null,
     /// A string, which may contain [`RANDOM_PLACEHOLDER`].
     Text(String),
     /// A literal, and the built-in type that it is cast to.
-    Value(String, &'static str),
+    Literal(String, &'static str),
     /// A label of the column's enum type.
-    Label(String),
+    EnumLabel(String),
 }
 
-impl Clear {
+impl ClearedColumn {
     /// Sets the column to NULL.
     #[must_use]
     pub fn null(column: &str) -> Self {
         Self {
             column: column.to_owned(),
-            written: Written::Null,
+            replacement: Replacement::Null,
         }
     }
 
     /// Sets a text column to `replacement`. If the expanded text exceeds `max_length` characters,
     /// returns its length as the error.
-    pub fn text(column: &str, with: &str, longest: Option<usize>) -> Result<Self, usize> {
-        let randoms = with.matches(RANDOM).count();
-        let length = with.replace(RANDOM, "").chars().count() + randoms * RANDOM_LENGTH;
-        if longest.is_some_and(|longest| length > longest) {
+    pub fn text(column: &str, replacement: &str, max_length: Option<usize>) -> Result<Self, usize> {
+        let placeholders = replacement.matches(RANDOM_PLACEHOLDER).count();
+        let length = replacement.replace(RANDOM_PLACEHOLDER, "").chars().count() + placeholders * RANDOM_LENGTH;
+        if max_length.is_some_and(|max_length| length > max_length) {
             return Err(length);
         }
         Ok(Self {
             column: column.to_owned(),
-            written: Written::Text(with.to_owned()),
+            replacement: Replacement::Text(replacement.to_owned()),
         })
     }
 
@@ -94,43 +94,43 @@ impl Clear {
     /// recognize the value, because the type has no equality operator or the value contains the
     /// random placeholder.
     #[must_use]
-    pub fn value(column: &str, with: &str, type_name: &str) -> Option<Self> {
-        let ty = COMPARABLE.iter().find(|ty| **ty == type_name)?;
-        (!with.contains(RANDOM)).then(|| Self {
+    pub fn literal(column: &str, replacement: &str, type_name: &str) -> Option<Self> {
+        let ty = COMPARABLE_TYPES.iter().find(|ty| **ty == type_name)?;
+        (!replacement.contains(RANDOM_PLACEHOLDER)).then(|| Self {
             column: column.to_owned(),
-            written: Written::Value(with.to_owned(), ty),
+            replacement: Replacement::Literal(replacement.to_owned(), ty),
         })
     }
 
     /// Sets an enum column to one of its labels.
     #[must_use]
-    pub fn label(column: &str, label: &str) -> Self {
+    pub fn enum_label(column: &str, label: &str) -> Self {
         Self {
             column: column.to_owned(),
-            written: Written::Label(label.to_owned()),
+            replacement: Replacement::EnumLabel(label.to_owned()),
         }
     }
 
     /// Returns whether the column gets a `clearWith` value rather than NULL.
     #[must_use]
-    pub fn replaces(&self) -> bool {
-        self.written != Written::Null
+    pub fn has_replacement(&self) -> bool {
+        self.replacement != Replacement::Null
     }
 
     /// Returns the SQL expression for the new value. A random value differs in each row.
     #[must_use]
-    pub fn new_value(&self) -> String {
-        match &self.written {
-            Written::Null => "NULL".into(),
-            Written::Value(text, ty) => format!("{}::pg_catalog.{ty}", escape_literal(text)),
+    pub fn value_sql(&self) -> String {
+        match &self.replacement {
+            Replacement::Null => "NULL".into(),
+            Replacement::Literal(text, ty) => format!("{}::pg_catalog.{ty}", escape_literal(text)),
             // No cast: naming the type would require USAGE on its schema.
-            Written::Label(label) => escape_literal(label),
-            Written::Text(text) => {
+            Replacement::EnumLabel(label) => escape_literal(label),
+            Replacement::Text(text) => {
                 let random = format!(
                     " || pg_catalog.right(pg_catalog.replace(pg_catalog.gen_random_uuid()::pg_catalog.text, '-', ''), \
                      {RANDOM_LENGTH}) || "
                 );
-                let parts: Vec<String> = text.split(RANDOM).map(escape_literal).collect();
+                let parts: Vec<String> = text.split(RANDOM_PLACEHOLDER).map(escape_literal).collect();
                 format!("({})", parts.join(&random))
             }
         }
@@ -138,44 +138,44 @@ impl Clear {
 
     /// Returns the SQL condition that this column of row `t` has not been cleared.
     #[must_use]
-    pub fn is_left(&self) -> String {
-        let column = format!("t.{}", quote(&self.column));
+    pub fn not_cleared_sql(&self) -> String {
+        let column = format!("t.{}", quote_ident(&self.column));
         // Compare bytewise, regardless of the column's type and collation.
         let text = format!("{column}::pg_catalog.text COLLATE \"pg_catalog\".\"C\"");
-        let other = match &self.written {
-            Written::Null => return format!("{column} IS NOT NULL"),
-            Written::Value(..) => {
-                format!("{column} OPERATOR(pg_catalog.<>) {}", self.new_value())
+        let condition = match &self.replacement {
+            Replacement::Null => return format!("{column} IS NOT NULL"),
+            Replacement::Literal(..) => {
+                format!("{column} OPERATOR(pg_catalog.<>) {}", self.value_sql())
             }
             // Compared as text, because PostgreSQL has no equality operator for a domain over an enum.
-            Written::Label(_) => format!("{text} OPERATOR(pg_catalog.<>) {}", self.new_value()),
-            Written::Text(text_there) if text_there.contains(RANDOM) => {
-                let parts: Vec<String> = text_there.split(RANDOM).map(literally).collect();
+            Replacement::EnumLabel(_) => format!("{text} OPERATOR(pg_catalog.<>) {}", self.value_sql()),
+            Replacement::Text(replacement) if replacement.contains(RANDOM_PLACEHOLDER) => {
+                let parts: Vec<String> = replacement.split(RANDOM_PLACEHOLDER).map(escape_regex).collect();
                 let pattern = parts.join(&format!("[0-9a-f]{{{RANDOM_LENGTH}}}"));
                 let pattern = escape_literal(&format!("^{pattern}$"));
                 format!("{text} OPERATOR(pg_catalog.!~) {pattern}")
             }
-            Written::Text(text_there) => {
+            Replacement::Text(replacement) => {
                 // `char(n)` drops trailing spaces.
-                let there = escape_literal(text_there.trim_end_matches(' '));
-                format!("pg_catalog.rtrim({text}, ' ') OPERATOR(pg_catalog.<>) {there}")
+                let literal = escape_literal(replacement.trim_end_matches(' '));
+                format!("pg_catalog.rtrim({text}, ' ') OPERATOR(pg_catalog.<>) {literal}")
             }
         };
         // For NULL the comparison is not true, so a NULL counts as cleared and is left alone.
-        format!("({other})")
+        format!("({condition})")
     }
 }
 
 /// Escapes a string so that a regular expression matches it literally.
-fn literally(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
+fn escape_regex(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
         if c.is_ascii() && !c.is_ascii_alphanumeric() {
-            out.push('\\');
+            escaped.push('\\');
         }
-        out.push(c);
+        escaped.push(c);
     }
-    out
+    escaped
 }
 
 #[cfg(test)]
@@ -183,43 +183,43 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_known_again() {
-        let clear = Clear::text("mail", "gone-{random}@x.example", None).unwrap();
-        let written = clear.new_value();
-        assert!(written.contains("'gone-' || ") && written.contains(" || '@x.example'"));
-        let left = clear.is_left();
+    fn condition_recognizes_the_replacement_value() {
+        let clear = ClearedColumn::text("mail", "gone-{random}@x.example", None).unwrap();
+        let value_sql = clear.value_sql();
+        assert!(value_sql.contains("'gone-' || ") && value_sql.contains(" || '@x.example'"));
+        let condition = clear.not_cleared_sql();
         assert!(
-            left.contains(r"^gone\\-[0-9a-f]{16}\\@x\\.example$"),
-            "{left}"
+            condition.contains(r"^gone\\-[0-9a-f]{16}\\@x\\.example$"),
+            "{condition}"
         );
-        let clear = Clear::text("name", "it's gone", None).unwrap();
-        assert_eq!(clear.new_value(), "('it''s gone')");
-        assert_eq!(Clear::null("a\"b").is_left(), "t.\"a\"\"b\" IS NOT NULL");
+        let clear = ClearedColumn::text("name", "it's gone", None).unwrap();
+        assert_eq!(clear.value_sql(), "('it''s gone')");
+        assert_eq!(ClearedColumn::null("a\"b").not_cleared_sql(), "t.\"a\"\"b\" IS NOT NULL");
     }
 
     #[test]
-    fn a_text_must_fit_its_column() {
-        assert_eq!(Clear::text("c", "erased-{random}", Some(20)), Err(23));
-        assert!(Clear::text("c", "erased-{random}", Some(23)).is_ok());
-        assert!(Clear::text("c", "zoë", Some(3)).is_ok());
+    fn rejects_text_longer_than_column() {
+        assert_eq!(ClearedColumn::text("c", "erased-{random}", Some(20)), Err(23));
+        assert!(ClearedColumn::text("c", "erased-{random}", Some(23)).is_ok());
+        assert!(ClearedColumn::text("c", "zoë", Some(3)).is_ok());
     }
 
     #[test]
-    fn other_types_are_read_by_themselves() {
-        let clear = Clear::value("born", "1900-01-01", "date").unwrap();
-        assert_eq!(clear.new_value(), "'1900-01-01'::pg_catalog.date");
-        assert!(Clear::value("at", "(0,0)", "point").is_none());
-        assert!(Clear::value("id", "{random}", "uuid").is_none());
+    fn casts_literals_to_comparable_types_only() {
+        let clear = ClearedColumn::literal("born", "1900-01-01", "date").unwrap();
+        assert_eq!(clear.value_sql(), "'1900-01-01'::pg_catalog.date");
+        assert!(ClearedColumn::literal("at", "(0,0)", "point").is_none());
+        assert!(ClearedColumn::literal("id", "{random}", "uuid").is_none());
     }
 
     #[test]
-    fn a_time_that_moves_is_known() {
-        assert_eq!(moving(" Now() ", "timestamptz"), Some("now"));
-        assert_eq!(moving("tomorrow 12:00", "timestamp"), Some("tomorrow"));
-        assert_eq!(moving("YESTERDAY", "date"), Some("yesterday"));
-        assert_eq!(moving("now", "timetz"), Some("now"));
-        assert_eq!(moving("1970-01-01 00:00 UTC", "timestamptz"), None);
-        assert_eq!(moving("epoch", "date"), None);
-        assert_eq!(moving("\"now\"", "jsonb"), None);
+    fn detects_relative_time_keywords() {
+        assert_eq!(relative_time_keyword(" Now() ", "timestamptz"), Some("now"));
+        assert_eq!(relative_time_keyword("tomorrow 12:00", "timestamp"), Some("tomorrow"));
+        assert_eq!(relative_time_keyword("YESTERDAY", "date"), Some("yesterday"));
+        assert_eq!(relative_time_keyword("now", "timetz"), Some("now"));
+        assert_eq!(relative_time_keyword("1970-01-01 00:00 UTC", "timestamptz"), None);
+        assert_eq!(relative_time_keyword("epoch", "date"), None);
+        assert_eq!(relative_time_keyword("\"now\"", "jsonb"), None);
     }
 }

@@ -3,41 +3,41 @@
 //! Determines which spellings of the identifier are searched for, and whether they are compared
 //! with the column itself or with an expression on it. Every such expression can be indexed.
 
-use super::statements::quote;
-use super::values::Kind;
-use crate::written::spellings;
+use super::statements::quote_ident;
+use super::values::MatchableType;
+use crate::written::search_spellings;
 use domicile_api::rights_targets::{Comparison, ComparisonMode};
 
 /// How a column is compared with an identifier.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Comparing {
-    pub kind: Kind,
-    like: ComparisonMode,
-    country: Option<String>,
+pub struct ColumnComparison {
+    pub column_type: MatchableType,
+    mode: ComparisonMode,
+    country_code: Option<String>,
     /// The quoted name of the column's collation, unless it is the database default.
     collation: Option<String>,
 }
 
-impl Comparing {
+impl ColumnComparison {
     /// Uses the rule's `compare` entry, or else the default mode. Returns `None` if the mode does
     /// not apply to the column's type, whose values are already compared regardless of formatting.
     #[must_use]
     pub fn new(
-        kind: Kind,
+        column_type: MatchableType,
         comparison: Option<&Comparison>,
         collation: Option<String>,
     ) -> Option<Self> {
-        let like = comparison.map_or_else(ComparisonMode::default, |c| c.like);
-        let fits = match like {
+        let mode = comparison.map_or_else(ComparisonMode::default, |c| c.like);
+        let is_supported = match mode {
             ComparisonMode::Exact | ComparisonMode::Text => true,
-            ComparisonMode::AnyCase => kind.is_text(),
+            ComparisonMode::AnyCase => column_type.is_text(),
             // A code or a phone number can be stored in a numeric column.
-            ComparisonMode::Code | ComparisonMode::Telephone => kind != Kind::Uuid,
+            ComparisonMode::Code | ComparisonMode::Telephone => column_type != MatchableType::Uuid,
         };
-        fits.then(|| Self {
-            like,
-            kind,
-            country: comparison.and_then(|c| c.country_code.clone()),
+        is_supported.then(|| Self {
+            mode,
+            column_type,
+            country_code: comparison.and_then(|c| c.country_code.clone()),
             collation,
         })
     }
@@ -45,24 +45,24 @@ impl Comparing {
     /// Returns the values to search for, in the canonical form of the column's type. Empty if the
     /// column can hold no spelling of the identifier.
     #[must_use]
-    pub fn values(&self, identifier: &str) -> Vec<String> {
-        let is_text = self.kind.is_text();
-        let country = self.country.as_deref();
-        let spellings = spellings(self.like, is_text, country, identifier);
-        let exact = self.like == ComparisonMode::Exact && !is_text;
-        let written = spellings.iter().filter_map(|s| self.kind.written(s));
-        written
-            .filter(|w| !exact || w.eq_ignore_ascii_case(identifier))
+    pub fn search_values(&self, identifier: &str) -> Vec<String> {
+        let is_text = self.column_type.is_text();
+        let country = self.country_code.as_deref();
+        let spellings = search_spellings(self.mode, is_text, country, identifier);
+        let exact = self.mode == ComparisonMode::Exact && !is_text;
+        let canonical = spellings.iter().filter_map(|s| self.column_type.canonicalize(s));
+        canonical
+            .filter(|value| !exact || value.eq_ignore_ascii_case(identifier))
             .collect()
     }
 
     /// Returns the SQL cast for the array parameter that holds the search values.
     #[must_use]
-    pub fn cast(&self) -> String {
-        if self.is_plain() {
-            self.kind.cast()
+    pub fn array_cast(&self) -> String {
+        if self.is_direct() {
+            self.column_type.array_cast()
         } else {
-            Kind::Text.cast()
+            MatchableType::Text.array_cast()
         }
     }
 
@@ -70,18 +70,18 @@ impl Comparing {
     /// `s.c0`.
     #[must_use]
     pub fn condition(&self, column: &str, value: &str) -> String {
-        if self.is_plain() {
-            return format!("{column} {} {value}", self.kind.equals());
+        if self.is_direct() {
+            return format!("{column} {} {value}", self.column_type.equality_operator());
         }
         let text = format!("{column}::pg_catalog.text");
-        let held = match self.like {
-            ComparisonMode::Telephone => format!("pg_catalog.regexp_replace({text}, {NOT_A_DIGIT})"),
+        let normalized = match self.mode {
+            ComparisonMode::Telephone => format!("pg_catalog.regexp_replace({text}, {STRIP_PHONE_FORMATTING_ARGS})"),
             ComparisonMode::Code => {
-                format!("pg_catalog.lower(pg_catalog.translate({text}, {SEPARATORS}))")
+                format!("pg_catalog.lower(pg_catalog.translate({text}, {STRIP_SEPARATORS_ARGS}))")
             }
             _ => format!("pg_catalog.lower(pg_catalog.btrim({text}))"),
         };
-        let value = if self.like == ComparisonMode::Telephone {
+        let value = if self.mode == ComparisonMode::Telephone {
             value.to_owned()
         } else {
             // Lowercase by the column's collation, which may differ from the database's.
@@ -89,23 +89,23 @@ impl Comparing {
             let collation = collation.unwrap_or("\"pg_catalog\".\"default\"");
             format!("pg_catalog.lower({value} COLLATE {collation})")
         };
-        format!("{held} OPERATOR(pg_catalog.=) {value}")
+        format!("{normalized} OPERATOR(pg_catalog.=) {value}")
     }
 
     /// Returns the column or expression to use in `CREATE INDEX`.
     #[must_use]
     pub fn index_key(&self, column: &str) -> String {
-        let name = quote(column);
+        let name = quote_ident(column);
         // `citext` overloads these functions, and the overloads would not match the `text`
         // expression in the condition.
-        let text = match self.kind {
-            Kind::CaseInsensitive(_) => format!("{name}::text"),
+        let text = match self.column_type {
+            MatchableType::Citext(_) => format!("{name}::text"),
             _ => name.clone(),
         };
-        match self.like {
-            _ if self.is_plain() => name,
-            ComparisonMode::Telephone => format!("regexp_replace({text}, {NOT_A_DIGIT})"),
-            ComparisonMode::Code => format!("lower(translate({text}, {SEPARATORS}))"),
+        match self.mode {
+            _ if self.is_direct() => name,
+            ComparisonMode::Telephone => format!("regexp_replace({text}, {STRIP_PHONE_FORMATTING_ARGS})"),
+            ComparisonMode::Code => format!("lower(translate({text}, {STRIP_SEPARATORS_ARGS}))"),
             _ => format!("lower(btrim({text}))"),
         }
     }
@@ -113,96 +113,96 @@ impl Comparing {
     /// Returns whether the column is compared as it is, so that an ordinary index on it is
     /// sufficient.
     #[must_use]
-    pub fn is_plain(&self) -> bool {
-        !self.kind.is_text() || matches!(self.like, ComparisonMode::Exact | ComparisonMode::Text)
+    pub fn is_direct(&self) -> bool {
+        !self.column_type.is_text() || matches!(self.mode, ComparisonMode::Exact | ComparisonMode::Text)
     }
 }
 
 /// Arguments to `regexp_replace` that reduce a phone number to its digits and plus sign, and remove
 /// the trunk prefix `(0)`.
-const NOT_A_DIGIT: &str = "'[(]0[)]|[^0-9+]', '', 'g'";
+const STRIP_PHONE_FORMATTING_ARGS: &str = "'[(]0[)]|[^0-9+]', '', 'g'";
 /// Arguments to `translate` that remove spaces and hyphens from a code.
-const SEPARATORS: &str = "' -', ''";
+const STRIP_SEPARATORS_ARGS: &str = "' -', ''";
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn comparing(kind: Kind, like: ComparisonMode) -> Comparing {
+    fn comparison_for(column_type: MatchableType, mode: ComparisonMode) -> ColumnComparison {
         let comparison = Comparison {
             column: "c".into(),
-            like,
-            country_code: (like == ComparisonMode::Telephone).then(|| "49".to_owned()),
+            like: mode,
+            country_code: (mode == ComparisonMode::Telephone).then(|| "49".to_owned()),
         };
-        Comparing::new(kind, Some(&comparison), None).unwrap()
+        ColumnComparison::new(column_type, Some(&comparison), None).unwrap()
     }
 
     #[test]
-    fn a_column_is_compared_as_the_workflow_says() {
-        for (like, identifier, values) in [
+    fn search_values_follow_comparison_mode() {
+        for (mode, identifier, values) in [
             (ComparisonMode::Exact, " Ab ", vec![" Ab "]),
             (ComparisonMode::Text, " Ab ", vec![" Ab ", "Ab"]),
             (ComparisonMode::AnyCase, " Ab ", vec!["Ab"]),
             (ComparisonMode::Code, " Ab-1 ", vec!["Ab1"]),
             (ComparisonMode::Telephone, "n/a", vec![]),
         ] {
-            assert_eq!(comparing(Kind::Text, like).values(identifier), values);
+            assert_eq!(comparison_for(MatchableType::Text, mode).search_values(identifier), values);
         }
-        let number = |like, text| comparing(Kind::Integer, like).values(text);
+        let number = |mode, text| comparison_for(MatchableType::Integer, mode).search_values(text);
         assert_eq!(number(ComparisonMode::Text, " 012"), ["12"]);
         assert_eq!(number(ComparisonMode::Exact, " 012"), [""; 0]);
         assert_eq!(number(ComparisonMode::Exact, "12"), ["12"]);
         let uuid = "550E8400-E29B-41D4-A716-446655440000";
-        let exact = comparing(Kind::Uuid, ComparisonMode::Exact);
-        assert_eq!(exact.values(uuid), [uuid.to_lowercase()]);
-        assert_eq!(exact.values(&uuid.replace('-', "")), [""; 0]);
+        let exact = comparison_for(MatchableType::Uuid, ComparisonMode::Exact);
+        assert_eq!(exact.search_values(uuid), [uuid.to_lowercase()]);
+        assert_eq!(exact.search_values(&uuid.replace('-', "")), [""; 0]);
         // With its trailing space, the value would also match identifiers that have none.
-        let padded = comparing(Kind::Padded, ComparisonMode::Text);
-        assert_eq!(padded.values("a "), ["a"]);
+        let padded = comparison_for(MatchableType::Bpchar, ComparisonMode::Text);
+        assert_eq!(padded.search_values("a "), ["a"]);
     }
 
     #[test]
-    fn a_number_is_like_its_value_only() {
-        for (kind, like) in [
-            (Kind::Uuid, ComparisonMode::AnyCase),
-            (Kind::Uuid, ComparisonMode::Code),
-            (Kind::Uuid, ComparisonMode::Telephone),
-            (Kind::Integer, ComparisonMode::AnyCase),
+    fn rejects_modes_that_do_not_apply_to_the_type() {
+        for (column_type, mode) in [
+            (MatchableType::Uuid, ComparisonMode::AnyCase),
+            (MatchableType::Uuid, ComparisonMode::Code),
+            (MatchableType::Uuid, ComparisonMode::Telephone),
+            (MatchableType::Integer, ComparisonMode::AnyCase),
         ] {
             let comparison = Comparison {
                 column: "c".into(),
-                like,
+                like: mode,
                 country_code: None,
             };
-            assert!(Comparing::new(kind, Some(&comparison), None).is_none());
+            assert!(ColumnComparison::new(column_type, Some(&comparison), None).is_none());
         }
     }
 
     #[test]
-    fn a_telephone_number_may_be_kept_as_a_number() {
-        for kind in [Kind::Integer, Kind::Numeric] {
-            let phone = comparing(kind.clone(), ComparisonMode::Telephone);
+    fn matches_phone_numbers_in_numeric_columns() {
+        for column_type in [MatchableType::Integer, MatchableType::Numeric] {
+            let phone = comparison_for(column_type.clone(), ComparisonMode::Telephone);
             for number in ["+49 (0)1512 3456789", "01512 3456789"] {
-                assert_eq!(phone.values(number), ["4915123456789"]);
+                assert_eq!(phone.search_values(number), ["4915123456789"]);
             }
-            assert_eq!(phone.values("1512 3456789"), [""; 0]);
-            assert!(phone.is_plain());
-            assert_eq!(comparing(kind, ComparisonMode::Code).values("12-3 45"), ["12345"]);
+            assert_eq!(phone.search_values("1512 3456789"), [""; 0]);
+            assert!(phone.is_direct());
+            assert_eq!(comparison_for(column_type, ComparisonMode::Code).search_values("12-3 45"), ["12345"]);
         }
     }
 
     #[test]
-    fn an_index_is_made_on_what_is_compared() {
-        let key = |kind, like| comparing(kind, like).index_key("No");
-        assert_eq!(key(Kind::Text, ComparisonMode::Text), "\"No\"");
-        assert_eq!(key(Kind::Text, ComparisonMode::AnyCase), "lower(btrim(\"No\"))");
+    fn index_key_is_the_compared_expression() {
+        let key = |column_type, mode| comparison_for(column_type, mode).index_key("No");
+        assert_eq!(key(MatchableType::Text, ComparisonMode::Text), "\"No\"");
+        assert_eq!(key(MatchableType::Text, ComparisonMode::AnyCase), "lower(btrim(\"No\"))");
         assert_eq!(
-            key(Kind::CaseInsensitive("x".into()), ComparisonMode::Code),
+            key(MatchableType::Citext("x".into()), ComparisonMode::Code),
             "lower(translate(\"No\"::text, ' -', ''))"
         );
         // `citext` ignores case but not spaces, so it needs the expression too.
         assert_eq!(
-            key(Kind::CaseInsensitive("x".into()), ComparisonMode::AnyCase),
+            key(MatchableType::Citext("x".into()), ComparisonMode::AnyCase),
             "lower(btrim(\"No\"::text))"
         );
     }

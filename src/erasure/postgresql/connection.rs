@@ -19,54 +19,54 @@ use domicile_shared::postgres::Session;
 pub type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 
 /// A session with the target database, and its prepared statements.
-pub struct Connection {
+pub struct TargetConnection {
     pub session: Session,
     /// Prepared statements by SQL text. `None` if preparing is disabled.
     prepared: Option<Mutex<HashMap<&'static str, Statement>>>,
 }
 
-impl Connection {
+impl TargetConnection {
     /// Wraps a session. Set `use_prepared` only if the session keeps the same backend for its
     /// lifetime.
-    pub fn new(session: Session, prepares: bool) -> Self {
+    pub fn new(session: Session, use_prepared: bool) -> Self {
         Self {
             session,
-            prepared: prepares.then(Mutex::default),
+            prepared: use_prepared.then(Mutex::default),
         }
     }
 
     /// Runs a static statement and returns its rows. Concurrent calls are pipelined in order, once
     /// their statements are prepared.
-    pub async fn rows(&self, sql: &'static str, of: &[Parameter<'_>]) -> Result<Vec<Row>, Error> {
+    pub async fn query(&self, sql: &'static str, params: &[Parameter<'_>]) -> Result<Vec<Row>, Error> {
         let client = &self.session.client;
-        match self.statement(sql, of).await? {
-            Some(statement) => client.query(&statement, &values(of)).await,
-            None => client.query_typed(sql, of).await,
+        match self.prepare_cached(sql, params).await? {
+            Some(statement) => client.query(&statement, &param_values(params)).await,
+            None => client.query_typed(sql, params).await,
         }
     }
 
     /// Runs a static statement that returns exactly one row.
-    pub async fn row(&self, sql: &'static str, of: &[Parameter<'_>]) -> Result<Row, Error> {
+    pub async fn query_one(&self, sql: &'static str, params: &[Parameter<'_>]) -> Result<Row, Error> {
         let client = &self.session.client;
-        match self.statement(sql, of).await? {
-            Some(statement) => client.query_one(&statement, &values(of)).await,
-            None => client.query_typed_one(sql, of).await,
+        match self.prepare_cached(sql, params).await? {
+            Some(statement) => client.query_one(&statement, &param_values(params)).await,
+            None => client.query_typed_one(sql, params).await,
         }
     }
 
-    async fn statement(
+    async fn prepare_cached(
         &self,
         sql: &'static str,
-        of: &[Parameter<'_>],
+        params: &[Parameter<'_>],
     ) -> Result<Option<Statement>, Error> {
         let Some(prepared) = &self.prepared else {
             return Ok(None);
         };
-        let known = prepared.lock().ok().and_then(|p| p.get(sql).cloned());
-        if known.is_some() {
-            return Ok(known);
+        let cached = prepared.lock().ok().and_then(|p| p.get(sql).cloned());
+        if cached.is_some() {
+            return Ok(cached);
         }
-        let types: Vec<Type> = of.iter().map(|(_, ty)| ty.clone()).collect();
+        let types: Vec<Type> = params.iter().map(|(_, ty)| ty.clone()).collect();
         let statement = self.session.client.prepare_typed(sql, &types).await?;
         if let Ok(mut prepared) = prepared.lock() {
             prepared.insert(sql, statement.clone());
@@ -75,6 +75,6 @@ impl Connection {
     }
 }
 
-fn values<'a>(of: &[Parameter<'a>]) -> Vec<&'a (dyn ToSql + Sync)> {
-    of.iter().map(|(value, _)| *value).collect()
+fn param_values<'a>(params: &[Parameter<'a>]) -> Vec<&'a (dyn ToSql + Sync)> {
+    params.iter().map(|(value, _)| *value).collect()
 }

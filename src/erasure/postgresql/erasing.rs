@@ -13,91 +13,91 @@ use serde_json::json;
 use tokio_postgres::error::{DbError, Severity};
 use tokio_postgres::types::Type;
 
-use super::asking::{Ask, BATCH};
-use super::clearing::Clear;
-use super::connection::{Connection, Parameter};
-use super::fault::Fault;
-use super::noting::{self, NOTE, Note};
-use super::queries::{self, Layout};
-use super::reading::{POSITION, SYSTEM};
-use super::rules::Rule;
-use super::{Person, PostgreSql, limit_within, statements, within};
-use crate::connector::{Answer, Subject};
-use crate::halving::Halving;
-use crate::joins::SHARED_ROWS_KEPT;
+use super::asking::{BatchParameters, MAX_BATCH_SIZE};
+use super::clearing::ClearedColumn;
+use super::connection::{TargetConnection, Parameter};
+use super::fault::ConnectorError;
+use super::noting::{self, JOURNAL_ENTRY_KEY, EncryptedJournalEntry};
+use super::queries::{self, ParameterLayout};
+use super::reading::{LSN_KEY, SYSTEM_IDENTIFIER_KEY};
+use super::rules::ResolvedRule;
+use super::{BatchItem, PostgreSqlConnector, server_timeout_ms, statements, with_timeout};
+use crate::connector::{SubjectResults, Subject};
+use crate::halving::BatchBisection;
+use crate::joins::SHARED_ROWS_KEPT_KEY;
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::{Evidence, Identifiers};
 
 /// The SQLSTATE for a row that a trigger modified before the statement reached it.
-const CHANGED_BEFORE: &str = "27000";
+const TRIGGERED_DATA_CHANGE_VIOLATION: &str = "27000";
 
-impl PostgreSql {
+impl PostgreSqlConnector {
     /// Erases a batch in one transaction, and returns the evidence for each subject.
     async fn erase_batch(
         &self,
-        connection: &Connection,
-        people: &[Person<'_>],
-        lock: u128,
-    ) -> Result<Vec<Evidence>, Fault> {
-        let mut begin = statements::begin(lock, limit_within(self.patience()));
+        connection: &TargetConnection,
+        batch: &[BatchItem<'_>],
+        lock_timeout_ms: u128,
+    ) -> Result<Vec<Evidence>, ConnectorError> {
+        let mut begin_sql = statements::begin_erasure_sql(lock_timeout_ms, server_timeout_ms(self.statement_timeout()));
         if self.rules.iter().any(|rule| !rule.referenced_by.is_empty()) {
-            begin = format!("{begin}; {}", statements::LOCK_SHARED_ROWS);
+            begin_sql = format!("{begin_sql}; {}", statements::LOCK_SHARED_ROWS_SQL);
         }
-        let begun = self.begin(connection, &begin, statements::MARK).await?;
-        let rules = self.with_declared_names(begun.rules, begun.expansion.as_ref());
-        let transaction = begun.mark;
-        let note = self.note(people, begun.sealed_for.as_deref())?;
-        let layout = Layout::new(&rules);
-        let ask = Ask::new(&layout, people);
-        let (mut counts, mut unwritten) = (HashMap::new(), note.as_ref());
-        for group in &begun.groups {
+        let transaction = self.begin(connection, &begin_sql, statements::FORCE_WAL_WRITE_SQL).await?;
+        let rules = self.with_declared_names(transaction.rules, transaction.expansion.as_ref());
+        let xid = transaction.initial_value;
+        let journal_entry = self.journal_entry(batch, transaction.journal_recipient.as_deref())?;
+        let layout = ParameterLayout::new(&rules);
+        let batch_params = BatchParameters::new(&layout, batch);
+        let (mut counts, mut pending_entry) = (HashMap::new(), journal_entry.as_ref());
+        for group in &transaction.groups {
             let layout = layout.for_group(group);
-            let erased = self.erase_rows(connection, &rules, &layout, &ask, unwritten.take());
+            let erased = self.erase_rows(connection, &rules, &layout, &batch_params, pending_entry.take());
             counts.extend(erased.await?);
         }
-        let committed = self.commit(connection, &transaction).await?;
-        let mut rows = vec![serde_json::Map::new(); people.len()];
-        for (at, rule) in rules.iter().enumerate() {
-            for (place, rows) in rows.iter_mut().enumerate() {
-                let gone = counts.get(&(at, place)).copied().unwrap_or(0);
-                let before = rows.get(&rule.name).and_then(serde_json::Value::as_i64);
-                rows.insert(rule.name.clone(), json!(before.unwrap_or(0) + gone));
+        let committed = self.commit(connection, &xid).await?;
+        let mut rows = vec![serde_json::Map::new(); batch.len()];
+        for (rule_index, rule) in rules.iter().enumerate() {
+            for (position, rows) in rows.iter_mut().enumerate() {
+                let count = counts.get(&(rule_index, position)).copied().unwrap_or(0);
+                let previous = rows.get(&rule.name).and_then(serde_json::Value::as_i64);
+                rows.insert(rule.name.clone(), json!(previous.unwrap_or(0) + count));
             }
         }
         // A subject can appear twice in a batch. Both requests then count as having found rows.
         let found: BTreeSet<&Identifiers> = counts
             .iter()
-            .filter(|(_, gone)| **gone > 0)
-            .filter_map(|((_, place), _)| people.get(*place))
-            .map(|person| person.subject.identifiers)
+            .filter(|(_, count)| **count > 0)
+            .filter_map(|((_, position), _)| batch.get(*position))
+            .map(|item| item.subject.identifiers)
             .collect();
-        let evidence = people.iter().zip(rows).enumerate();
-        let evidence = evidence.map(|(place, (person, rows))| {
+        let evidence = batch.iter().zip(rows).enumerate();
+        let evidence = evidence.map(|(position, (item, rows))| {
             let mut evidence = serde_json::Map::new();
-            let found = found.contains(person.subject.identifiers);
+            let found = found.contains(item.subject.identifiers);
             evidence.insert(Evidence::FOUND.into(), json!(found));
             evidence.insert("rows".into(), rows.into());
-            evidence.insert(POSITION.into(), json!(committed.position));
-            evidence.insert(SYSTEM.into(), json!(committed.system));
-            evidence.insert("erasedAt".into(), json!(committed.at));
-            if let Some(note) = &note {
-                evidence.insert(NOTE.into(), json!(note.id));
+            evidence.insert(LSN_KEY.into(), json!(committed.lsn));
+            evidence.insert(SYSTEM_IDENTIFIER_KEY.into(), json!(committed.system_identifier));
+            evidence.insert("erasedAt".into(), json!(committed.committed_at));
+            if let Some(journal_entry) = &journal_entry {
+                evidence.insert(JOURNAL_ENTRY_KEY.into(), json!(journal_entry.id));
             }
             let shared = rules.iter().enumerate();
-            let shared = shared.filter(|(at, _)| counts.contains_key(&(rules.len() + at, place)));
+            let shared = shared.filter(|(rule_index, _)| counts.contains_key(&(rules.len() + rule_index, position)));
             let shared: BTreeSet<&str> = shared.map(|(_, rule)| rule.name.as_str()).collect();
             if !shared.is_empty() {
-                evidence.insert(SHARED_ROWS_KEPT.into(), json!(shared));
+                evidence.insert(SHARED_ROWS_KEPT_KEY.into(), json!(shared));
             }
-            let cant: BTreeSet<&str> = rules
+            let unmatchable: BTreeSet<&str> = rules
                 .iter()
                 .enumerate()
-                .filter(|(at, _)| layout.source(*at).is_some_and(|s| ask.cant_hold(s, place)))
+                .filter(|(rule_index, _)| layout.source_index(*rule_index).is_some_and(|s| batch_params.is_unmatchable(s, position)))
                 .map(|(_, rule)| rule.name.as_str())
                 .collect();
-            if !cant.is_empty() {
+            if !unmatchable.is_empty() {
                 // The identifier is not a valid value of the column type in these tables.
-                evidence.insert("cannotHold".into(), json!(cant));
+                evidence.insert("cannotHold".into(), json!(unmatchable));
             }
             Evidence(evidence)
         });
@@ -108,162 +108,162 @@ impl PostgreSql {
     /// Returns the row counts by rule index and batch position.
     async fn erase_rows(
         &self,
-        connection: &Connection,
-        rules: &[Rule],
-        layout: &Layout<'_>,
-        ask: &Ask,
-        note: Option<&Note>,
-    ) -> Result<HashMap<(usize, usize), i64>, Fault> {
-        let doing = format!("erase from {}", self.tables());
-        let sql = queries::erase(rules, layout, self.backwards.load(Ordering::Relaxed));
-        let parameters = ask.parameters();
-        let answer = async {
+        connection: &TargetConnection,
+        rules: &[ResolvedRule],
+        layout: &ParameterLayout<'_>,
+        batch_params: &BatchParameters,
+        journal_entry: Option<&EncryptedJournalEntry>,
+    ) -> Result<HashMap<(usize, usize), i64>, ConnectorError> {
+        let action = format!("erase from {}", self.table_summary());
+        let sql = queries::erase_sql(rules, layout, self.reverse_order.load(Ordering::Relaxed));
+        let parameters = batch_params.parameters();
+        let pipeline = async {
             // Both statements are pipelined in one round trip.
             join!(
                 connection.session.client.query_typed(&sql, &parameters),
-                noting::write(connection, note),
+                noting::insert_entry(connection, journal_entry),
             )
         };
-        let (counts, noted) = within(self.patience(), answer, &doing).await?;
+        let (counts, journal_result) = with_timeout(self.statement_timeout(), pipeline, &action).await?;
         let counts = counts.map_err(|e| {
             let code = e.as_db_error().map_or("", |db| db.code().code()).to_owned();
-            let of_one = |words: String| Fault::of_one(TargetError::new(FailureReason::Refused, words));
-            if code == CHANGED_BEFORE {
+            let subject_error = |message: String| ConnectorError::for_subject(TargetError::new(FailureReason::Refused, message));
+            if code == TRIGGERED_DATA_CHANGE_VIOLATION {
                 // Reverse the table order, with which `erase_with_retry` tries again.
-                self.backwards.fetch_xor(true, Ordering::Relaxed);
-                return of_one(format!(
-                    "failed to {doing} (SQLSTATE {code}): a BEFORE trigger modifies other rows that the same statement erases. Change it \
+                self.reverse_order.fetch_xor(true, Ordering::Relaxed);
+                return subject_error(format!(
+                    "failed to {action} (SQLSTATE {code}): a BEFORE trigger modifies other rows that the same statement erases. Change it \
                      to an AFTER trigger"
                 ));
             }
-            let replaces = |r: &Rule| r.clears.iter().any(Clear::replaces);
-            if code.starts_with("22") && rules.iter().any(replaces) {
-                return of_one(format!(
-                    "failed to {doing} (SQLSTATE {code}): a value is not valid for its column. Check that each clearWith value has the \
+            let has_replacement = |r: &ResolvedRule| r.cleared_columns.iter().any(ClearedColumn::has_replacement);
+            if code.starts_with("22") && rules.iter().any(has_replacement) {
+                return subject_error(format!(
+                    "failed to {action} (SQLSTATE {code}): a value is not valid for its column. Check that each clearWith value has the \
                      column's type and does not exceed its length"
                 ));
             }
-            Fault::of(&e, &doing)
+            ConnectorError::from_postgres(&e, &action)
         })?;
-        noted?;
-        let mut gone = HashMap::with_capacity(counts.len());
+        journal_result?;
+        let mut erased_rows = HashMap::with_capacity(counts.len());
         for row in counts {
-            let (rule, person, count): (i32, i32, i64) = row
+            let (rule, position, count): (i32, i32, i64) = row
                 .try_get(0)
                 .and_then(|rule| Ok((rule, row.try_get(1)?, row.try_get(2)?)))
-                .map_err(|e| Fault::of(&e, &doing))?;
-            if person == queries::MISSED && count > 0 {
-                let rule = usize::try_from(rule).ok().and_then(|at| rules.get(at));
-                return Err(missed(rule.map_or("a table", |r| r.name.as_str())));
+                .map_err(|e| ConnectorError::from_postgres(&e, &action))?;
+            if position == queries::MISSED_ROWS && count > 0 {
+                let rule = usize::try_from(rule).ok().and_then(|index| rules.get(index));
+                return Err(missed_rows_error(rule.map_or("a table", |r| r.name.as_str())));
             }
-            if let (Ok(rule), Ok(person)) = (usize::try_from(rule), usize::try_from(person)) {
-                gone.insert((rule, person), count);
+            if let (Ok(rule), Ok(position)) = (usize::try_from(rule), usize::try_from(position)) {
+                erased_rows.insert((rule, position), count);
             }
         }
-        Ok(gone)
+        Ok(erased_rows)
     }
 
     /// Commits the transaction and returns its WAL position. After an error the erasure may have
     /// been applied, unless PostgreSQL explicitly rejected the commit.
-    async fn commit(&self, connection: &Connection, transaction: &str) -> Result<Committed, Fault> {
+    async fn commit(&self, connection: &TargetConnection, xid: &str) -> Result<CommitInfo, ConnectorError> {
         let (session, client) = (&connection.session, &connection.session.client);
         session.take_unreplicated();
-        let facts: [Parameter<'_>; 1] = [(&transaction, Type::TEXT)];
-        let doing = "commit the erasure";
-        let answer = async {
+        let status: [Parameter<'_>; 1] = [(&xid, Type::TEXT)];
+        let action = "commit the erasure";
+        let pipeline = async {
             join!(
-                client.batch_execute(statements::COMMIT),
-                connection.row(statements::COMMITTED, &facts),
+                client.batch_execute(statements::COMMIT_ERASURE_SQL),
+                connection.query_one(statements::COMMIT_STATUS_SQL, &status),
             )
         };
-        let answer = within(self.limits.answer, answer, doing).await;
-        let (committed, facts) = answer.map_err(Fault::perhaps_done)?;
-        committed.map_err(|e| {
+        let pipeline = with_timeout(self.limits.response, pipeline, action).await;
+        let (commit_result, status) = pipeline.map_err(ConnectorError::mark_maybe_applied)?;
+        commit_result.map_err(|e| {
             let severity = e.as_db_error().and_then(DbError::parsed_severity);
-            let fault = Fault::of(&e, doing);
+            let error = ConnectorError::from_postgres(&e, action);
             match severity {
-                Some(Severity::Error) => fault,
-                _ => fault.perhaps_done(),
+                Some(Severity::Error) => error,
+                _ => error.mark_maybe_applied(),
             }
         })?;
-        let at = |e| Fault::of(&e, doing).perhaps_done();
-        let facts = facts.map_err(at)?;
-        if !facts.try_get::<_, bool>(0).map_err(at)? {
-            return Err(Fault::whole(TargetError::new(
+        let to_error = |e| ConnectorError::from_postgres(&e, action).mark_maybe_applied();
+        let status = status.map_err(to_error)?;
+        if !status.try_get::<_, bool>(0).map_err(to_error)? {
+            return Err(ConnectorError::for_batch(TargetError::new(
                 FailureReason::Protocol,
                 "failed to confirm the erasure: COMMIT succeeded, but PostgreSQL does not report the transaction as committed",
             ))
-            .perhaps_done());
+            .mark_maybe_applied());
         }
         if session.take_unreplicated() {
-            return Err(Fault::whole(TargetError::new(
+            return Err(ConnectorError::for_batch(TargetError::new(
                 FailureReason::Timeout,
                 "failed to confirm the erasure: the commit's wait for synchronous replication was canceled",
             ))
-            .perhaps_done());
+            .mark_maybe_applied());
         }
-        Ok(Committed {
-            position: facts.try_get(1).map_err(at)?,
-            system: facts.try_get(2).map_err(at)?,
-            at: facts.try_get(3).map_err(at)?,
+        Ok(CommitInfo {
+            lsn: status.try_get(1).map_err(to_error)?,
+            system_identifier: status.try_get(2).map_err(to_error)?,
+            committed_at: status.try_get(3).map_err(to_error)?,
         })
     }
 
     pub(super) async fn erase_all(
         &self,
         subjects: &[Subject<'_>],
-    ) -> Result<Answer<Evidence>, TargetError> {
-        let (people, answers) = self.people(subjects);
-        let mut halving = Halving::new(&people, answers, BATCH, &self.limits);
-        while let Some((batch, lock)) = halving.next_batch() {
-            let erased = self.erase_once(batch, lock.as_millis()).await;
-            halving.ended(batch, erased)?;
+    ) -> Result<SubjectResults<Evidence>, TargetError> {
+        let (items, results) = self.validate_batch(subjects);
+        let mut bisection = BatchBisection::new(&items, results, MAX_BATCH_SIZE, &self.limits);
+        while let Some((batch, lock_timeout)) = bisection.next_batch() {
+            let result = self.erase_with_retry(batch, lock_timeout.as_millis()).await;
+            bisection.record_result(batch, result)?;
         }
-        Ok(halving.answers())
+        Ok(bisection.into_results())
     }
 
     /// Erases a batch. Retries after a stale connection, once in reverse table order, and once if
     /// rows were missed.
-    async fn erase_once(&self, people: &[Person<'_>], lock: u128) -> Result<Vec<Evidence>, Fault> {
-        let mut slot = self.eraser.lock().await;
-        let (mut turned, mut again) = (false, false);
+    async fn erase_with_retry(&self, batch: &[BatchItem<'_>], lock_timeout_ms: u128) -> Result<Vec<Evidence>, ConnectorError> {
+        let mut slot = self.erase_connection.lock().await;
+        let (mut retried_reversed, mut retried_missed) = (false, false);
         loop {
-            let backwards = self.backwards.load(Ordering::Relaxed);
-            let taken = self.take(&mut slot, "domicile-rights-eraser").await?;
-            let done = self.erase_batch(&taken.0, people, lock).await;
-            if self.put(&mut slot, taken, done.as_ref().err()).await {
+            let was_reversed = self.reverse_order.load(Ordering::Relaxed);
+            let checked_out = self.acquire_connection(&mut slot, "domicile-rights-eraser").await?;
+            let result = self.erase_batch(&checked_out.0, batch, lock_timeout_ms).await;
+            if self.release_connection(&mut slot, checked_out, result.as_ref().err()).await {
                 continue;
             }
             // A trigger conflicted with the statement, which the reverse table order may avoid.
-            if !turned && self.backwards.load(Ordering::Relaxed) != backwards {
-                turned = true;
+            if !retried_reversed && self.reverse_order.load(Ordering::Relaxed) != was_reversed {
+                retried_reversed = true;
                 continue;
             }
             // A concurrent transaction may have just updated one of the rows.
-            let missed = |fault: &Fault| fault.failure.reason == FailureReason::StillThere;
-            if !again && done.as_ref().is_err_and(missed) {
-                again = true;
+            let is_missed_rows = |error: &ConnectorError| error.failure.reason == FailureReason::StillThere;
+            if !retried_missed && result.as_ref().is_err_and(is_missed_rows) {
+                retried_missed = true;
                 continue;
             }
-            return done;
+            return result;
         }
     }
 }
 
 /// Returns the error for child rows that were not erased. Without their parent rows, no probe could
 /// find them.
-fn missed(table: &str) -> Fault {
-    let words = format!(
+fn missed_rows_error(table: &str) -> ConnectorError {
+    let message = format!(
         "the erasure was rolled back, because rows of {table} were not erased. With their parent rows gone, Domicile could not have \
          found them again. If a trigger on {table} skips the deletion (RETURN NULL), change it to allow the deletion, or use \
          clearColumns for this table"
     );
-    Fault::of_one(TargetError::new(FailureReason::StillThere, words))
+    ConnectorError::for_subject(TargetError::new(FailureReason::StillThere, message))
 }
 
 /// The WAL position, server and time of a commit.
-struct Committed {
-    position: String,
-    system: String,
-    at: Timestamp,
+struct CommitInfo {
+    lsn: String,
+    system_identifier: String,
+    committed_at: Timestamp,
 }

@@ -8,53 +8,53 @@ use std::time::Duration;
 use tokio_postgres::error::DbError;
 
 use super::finding_kinds as kinds;
-pub use crate::halving::Fault;
+pub use crate::halving::ConnectorError;
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_shared::postgres::ConnectError;
 
-const MISSING: &str = "a table, column or other database object does not exist";
-const PRIVILEGE: &str = "the worker's role lacks a privilege (often one that a trigger needs), or row-level security hides rows from it";
-const IDENTITY: &str = "PostgreSQL cannot modify a published table that has no replica identity";
-const RULE: &str = "erasure is not supported on a table that has a rewrite rule";
+const MISSING_OBJECT: &str = "a table, column or other database object does not exist";
+const INSUFFICIENT_PRIVILEGE: &str = "the worker's role lacks a privilege (often one that a trigger needs), or row-level security hides rows from it";
+const NO_REPLICA_IDENTITY: &str = "PostgreSQL cannot modify a published table that has no replica identity";
+const REWRITE_RULE_UNSUPPORTED: &str = "erasure is not supported on a table that has a rewrite rule";
 /// For a domain that does not allow NULL, where the error names no column.
-const NO_COLUMN: &str = "a cleared column does not allow NULL";
+const NULL_NOT_ALLOWED: &str = "a cleared column does not allow NULL";
 /// The messages for errors in which only PostgreSQL's message text names the object, each with the
 /// kind of coverage finding that names it too. A trigger function with the wrong search path fails
 /// in the same way as one whose table was dropped.
-const UNNAMED: [(&str, &str); 5] = [
-    (MISSING, kinds::TRIGGERS),
-    (PRIVILEGE, kinds::TRIGGERS),
-    (IDENTITY, kinds::PUBLISHED),
-    (RULE, kinds::RULES),
-    (NO_COLUMN, kinds::NEVER_NULL),
+const FINDING_KIND_BY_MESSAGE: [(&str, &str); 5] = [
+    (MISSING_OBJECT, kinds::FAILING_TRIGGERS),
+    (INSUFFICIENT_PRIVILEGE, kinds::FAILING_TRIGGERS),
+    (NO_REPLICA_IDENTITY, kinds::MISSING_REPLICA_IDENTITY),
+    (REWRITE_RULE_UNSUPPORTED, kinds::REWRITE_RULES),
+    (NULL_NOT_ALLOWED, kinds::NOT_NULL_COLUMNS),
 ];
 
 /// Returns the kind of coverage finding that can name the cause of `failure`.
 #[must_use]
-pub fn kind_of(failure: &TargetError) -> Option<&'static str> {
-    let mut all = UNNAMED.iter();
-    all.find(|(words, _)| failure.detail.contains(words))
+pub fn related_finding_kind(failure: &TargetError) -> Option<&'static str> {
+    let mut entries = FINDING_KIND_BY_MESSAGE.iter();
+    entries.find(|(message, _)| failure.detail.contains(message))
         .map(|(_, kind)| *kind)
 }
 
-impl Fault {
+impl ConnectorError {
     /// Creates the error for a response timeout. The connection's state is then unknown, so it must
     /// be discarded.
     #[must_use]
-    pub fn late(doing: &str, timeout: Duration) -> Self {
+    pub fn timed_out(action: &str, timeout: Duration) -> Self {
         Self {
             failure: TargetError::new(
                 FailureReason::Timeout,
-                format!("failed to {doing}: timed out after {timeout:?} waiting for PostgreSQL"),
+                format!("failed to {action}: timed out after {timeout:?} waiting for PostgreSQL"),
             ),
-            whole: true,
-            broken: true,
+            affects_all: true,
+            connection_broken: true,
         }
     }
 
     /// Classifies a driver error. `action` completes the phrase "failed to …".
     #[must_use]
-    pub fn of(error: &tokio_postgres::Error, doing: &str) -> Self {
+    pub fn from_postgres(error: &tokio_postgres::Error, action: &str) -> Self {
         let Some(db) = error.as_db_error() else {
             return Self {
                 failure: TargetError::new(
@@ -63,23 +63,23 @@ impl Fault {
                     } else {
                         FailureReason::Protocol
                     },
-                    format!("failed to {doing}: the connection to PostgreSQL failed"),
+                    format!("failed to {action}: the connection to PostgreSQL failed"),
                 ),
-                whole: true,
-                broken: true,
+                affects_all: true,
+                connection_broken: true,
             };
         };
-        let (reason, whole, words) = meaning(db);
+        let (reason, affects_all, message) = classify_sqlstate(db);
         let code = db.code().code();
         Self {
             failure: TargetError::new(
                 reason,
-                format!("failed to {doing} (SQLSTATE {code}): {words}"),
+                format!("failed to {action} (SQLSTATE {code}): {message}"),
             ),
-            whole,
+            affects_all,
             // 25006: the server has become a standby. 26000: a trigger has deallocated the prepared
             // statements.
-            broken: code.starts_with("57P")
+            connection_broken: code.starts_with("57P")
                 || code.starts_with("08")
                 || ["25006", "26000"].contains(&code),
         }
@@ -91,7 +91,7 @@ fn source_is_io(error: &tokio_postgres::Error) -> bool {
 }
 
 /// Returns the failure reason, whether the error affects the whole batch, and the message.
-fn meaning(db: &DbError) -> (FailureReason, bool, String) {
+fn classify_sqlstate(db: &DbError) -> (FailureReason, bool, String) {
     let table = || match (db.schema(), db.table()) {
         (Some(schema), Some(table)) => format!("{schema}.{table}"),
         (None, Some(table)) => table.to_owned(),
@@ -102,12 +102,12 @@ fn meaning(db: &DbError) -> (FailureReason, bool, String) {
         "42P01" | "3F000" | "42703" | "42883" | "42704" => (
             FailureReason::Missing,
             true,
-            MISSING.into(),
+            MISSING_OBJECT.into(),
         ),
         "42501" => (
             FailureReason::Refused,
             true,
-            PRIVILEGE.into(),
+            INSUFFICIENT_PRIVILEGE.into(),
         ),
         "23503" | "23001" => (
             FailureReason::Refused,
@@ -128,7 +128,7 @@ fn meaning(db: &DbError) -> (FailureReason, bool, String) {
                     "column {column} of {} does not allow NULL. Set a replacement value in clearWith",
                     table()
                 ),
-                None => format!("{NO_COLUMN}. Set a replacement value in clearWith"),
+                None => format!("{NULL_NOT_ALLOWED}. Set a replacement value in clearWith"),
             },
         ),
         "23505" => (
@@ -144,7 +144,7 @@ fn meaning(db: &DbError) -> (FailureReason, bool, String) {
             FailureReason::Refused,
             false,
             format!(
-                "there are two likely causes. {IDENTITY}: add a primary key, or run ALTER TABLE … REPLICA IDENTITY FULL. It also cannot \
+                "there are two likely causes. {NO_REPLICA_IDENTITY}: add a primary key, or run ALTER TABLE … REPLICA IDENTITY FULL. It also cannot \
                  read a materialized view that has never been refreshed: refresh the view"
             ),
         ),
@@ -193,7 +193,7 @@ fn meaning(db: &DbError) -> (FailureReason, bool, String) {
         "0A000" => (
             FailureReason::Refused,
             true,
-            format!("{RULE}. Replace the rewrite rule with a trigger"),
+            format!("{REWRITE_RULE_UNSUPPORTED}. Replace the rewrite rule with a trigger"),
         ),
         "P0001" => (FailureReason::Refused, false, "a trigger raised an exception".into()),
         code => match code.get(..2) {
@@ -214,11 +214,11 @@ fn meaning(db: &DbError) -> (FailureReason, bool, String) {
 
 /// Converts a failure to connect.
 #[must_use]
-pub fn of_trouble(trouble: &ConnectError) -> TargetError {
-    let reason = match trouble {
+pub fn from_connect_error(error: &ConnectError) -> TargetError {
+    let reason = match error {
         ConnectError::Setup(_) | ConnectError::Credentials(_) => FailureReason::Credentials,
         ConnectError::NoDatabase(_) => FailureReason::Missing,
         ConnectError::Unreachable(_) => FailureReason::Unreachable,
     };
-    TargetError::new(reason, trouble.to_string())
+    TargetError::new(reason, error.to_string())
 }

@@ -2,10 +2,10 @@
 //! object that the error does not.
 
 /// Triggers that fail under the worker's role.
-pub const TRIGGERS: &str = "triggers";
+pub const FAILING_TRIGGERS: &str = "triggers";
 /// Published tables without a replica identity.
-pub const PUBLISHED: &str = "published tables";
+pub const MISSING_REPLICA_IDENTITY: &str = "published tables";
 /// Rewrite rules (`CREATE RULE`).
-pub const RULES: &str = "rules";
+pub const REWRITE_RULES: &str = "rules";
 /// Columns that cannot be cleared to NULL.
-pub const NEVER_NULL: &str = "columns that do not allow NULL";
+pub const NOT_NULL_COLUMNS: &str = "columns that do not allow NULL";

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 
-use super::PostgreSql;
-use super::catalogue::{DEFAULT_SCHEMA, split, split_tables};
-use super::connection::{Connection, Parameter};
-use super::fault::Fault;
-use crate::rule_graph::{Key, OnDelete, ReadAccess, clears_only_matched_columns};
+use super::PostgreSqlConnector;
+use super::catalogue::{DEFAULT_SCHEMA, split_table_name, split_tables};
+use super::connection::{TargetConnection, Parameter};
+use super::fault::ConnectorError;
+use crate::rule_graph::{KeyConstraint, OnDelete, ReadAccess, clears_only_matched_columns};
 use domicile_api::rights_targets::TableErasure;
 use domicile_api::table_name;
 
@@ -24,7 +24,7 @@ use domicile_api::table_name;
 ///
 /// The last column lists the columns of a primary key that own a sequence. Its subqueries keep the
 /// planner on the catalog's indexes while statistics are stale.
-const KEYS: &str = "WITH RECURSIVE listed AS ( \
+const KEYS_SQL: &str = "WITH RECURSIVE listed AS ( \
        SELECT c.oid FROM unnest($1::pg_catalog.text[], $2::pg_catalog.text[]) AS w(s, t) \
        JOIN pg_catalog.pg_namespace AS s ON s.nspname OPERATOR(pg_catalog.=) w.s::pg_catalog.name \
        JOIN pg_catalog.pg_class AS c ON c.relnamespace OPERATOR(pg_catalog.=) s.oid \
@@ -68,7 +68,7 @@ const KEYS: &str = "WITH RECURSIVE listed AS ( \
      ORDER BY 1, 4, 5";
 
 /// Selects a fingerprint that changes whenever a constraint is added or dropped.
-pub const CONSTRAINTS_VERSION: &str = "SELECT pg_catalog.concat(pg_catalog.count(*), ' ', \
+pub const CONSTRAINTS_VERSION_SQL: &str = "SELECT pg_catalog.concat(pg_catalog.count(*), ' ', \
      pg_catalog.sum(k.oid::pg_catalog.int8)) FROM pg_catalog.pg_constraint AS k";
 
 /// Limits how long a renamed column or a new sequence goes unnoticed. Neither changes the result of
@@ -83,18 +83,18 @@ pub struct KeyCache(Mutex<Option<CachedKeys>>);
 struct CachedKeys {
     version: String,
     read_at: Instant,
-    keys: Vec<Key>,
+    keys: Vec<KeyConstraint>,
 }
 
 impl KeyCache {
-    fn get(&self, version: &str) -> Option<Vec<Key>> {
+    fn get(&self, version: &str) -> Option<Vec<KeyConstraint>> {
         let cached = self.0.lock().ok()?;
         let cached = cached.as_ref()?;
         (cached.version == version && cached.read_at.elapsed() < CACHE_MAX_AGE)
             .then(|| cached.keys.clone())
     }
 
-    fn set(&self, version: String, keys: &[Key]) {
+    fn set(&self, version: String, keys: &[KeyConstraint]) {
         if let Ok(mut cached) = self.0.lock() {
             *cached = Some(CachedKeys {
                 version,
@@ -120,13 +120,13 @@ fn need_descendants(rules: &[TableErasure]) -> bool {
     let erases_more = rules
         .iter()
         .filter(|rule| !clears_only_matched_columns(rule));
-    let erased: BTreeSet<_> = erases_more.map(|rule| split(&rule.table)).collect();
+    let erased: BTreeSet<_> = erases_more.map(|rule| split_table_name(&rule.table)).collect();
     rules
         .iter()
-        .any(|rule| !erased.contains(&split(&rule.table)))
+        .any(|rule| !erased.contains(&split_table_name(&rule.table)))
 }
 
-fn from_row(row: &Row) -> Result<Key, tokio_postgres::Error> {
+fn key_from_row(row: &Row) -> Result<KeyConstraint, tokio_postgres::Error> {
     let name = |schema: usize| -> Result<String, tokio_postgres::Error> {
         let parts: (Option<&str>, Option<&str>) = (row.try_get(schema)?, row.try_get(schema + 1)?);
         Ok(match parts {
@@ -135,7 +135,7 @@ fn from_row(row: &Row) -> Result<Key, tokio_postgres::Error> {
         })
     };
     let (parent, referenced): (u32, Vec<String>) = (row.try_get(4)?, row.try_get(7)?);
-    Ok(Key {
+    Ok(KeyConstraint {
         table: row.try_get(0)?,
         table_name: name(1)?,
         columns: row.try_get(3)?,
@@ -156,15 +156,15 @@ fn from_row(row: &Row) -> Result<Key, tokio_postgres::Error> {
     })
 }
 
-impl PostgreSql {
+impl PostgreSqlConnector {
     /// Returns the keys against which the joins of `rules` are resolved. `version` is the result of
     /// [`CONSTRAINTS_VERSION_SQL`].
     pub(super) async fn join_keys(
         &self,
-        connection: &Connection,
+        connection: &TargetConnection,
         rules: &[TableErasure],
         version: String,
-    ) -> Result<Vec<Key>, Fault> {
+    ) -> Result<Vec<KeyConstraint>, ConnectorError> {
         // `referencedBy` depends on the worker's privileges too, which the version does not cover.
         let is_cacheable = rules.iter().all(|rule| rule.referenced_by.is_empty());
         if let Some(keys) = self.key_cache.get(&version).filter(|_| is_cacheable) {
@@ -181,19 +181,19 @@ impl PostgreSql {
     /// indirectly.
     pub(super) async fn descendant_keys(
         &self,
-        connection: &Connection,
+        connection: &TargetConnection,
         rules: &[TableErasure],
-    ) -> Result<Vec<Key>, Fault> {
+    ) -> Result<Vec<KeyConstraint>, ConnectorError> {
         self.read_keys(connection, rules, true).await
     }
 
     async fn read_keys(
         &self,
-        connection: &Connection,
+        connection: &TargetConnection,
         rules: &[TableErasure],
         descendants: bool,
-    ) -> Result<Vec<Key>, Fault> {
-        let doing = "read the foreign keys";
+    ) -> Result<Vec<KeyConstraint>, ConnectorError> {
+        let action = "read the foreign keys";
         let (schemas, tables) = split_tables(rules);
         let parameters: [Parameter<'_>; 3] = [
             (&schemas, Type::TEXT_ARRAY),
@@ -201,11 +201,11 @@ impl PostgreSql {
             (&descendants, Type::BOOL),
         ];
         let rows = self
-            .asked(connection.rows(KEYS, &parameters), doing)
+            .await_query(connection.query(KEYS_SQL, &parameters), action)
             .await?;
         let keys = rows
             .iter()
-            .map(|row| from_row(row).map_err(|e| Fault::of(&e, doing)));
+            .map(|row| key_from_row(row).map_err(|e| ConnectorError::from_postgres(&e, action)));
         keys.collect()
     }
 }

@@ -45,17 +45,17 @@ use futures::{FutureExt as _, join};
 use tokio::sync::Mutex;
 use tokio_postgres::types::Type;
 
-use self::catalogue::{Catalogue, split_tables};
-use self::connection::{Connection, Parameter};
-use self::fault::Fault;
+use self::catalogue::{Catalog, split_tables};
+use self::connection::{TargetConnection, Parameter};
+use self::fault::ConnectorError;
 pub use self::replay::ReplayableRules;
-use self::rules::{Rule, understand};
+use self::rules::{ResolvedRule, resolve_rules};
 use self::statement_groups::statement_groups;
-use crate::connector::{Answer, Connector, Limits, Presence, Residue, Subject, residue_of};
-use crate::credentials::url_and_authority;
+use crate::connector::{SubjectResults, Connector, ConnectorLimits, Presence, Residue, Subject, declared_residue};
+use crate::credentials::read_url_and_ca;
 use crate::export::{ExportWriter, TableColumns};
-use crate::halving::{Answers, Person, finished, sort_out};
-use crate::tenants::{Expansion, TenantSchemas};
+use crate::halving::{PendingResults, BatchItem, finalize_results, validate_subjects};
+use crate::tenants::{ExpandedRules, TenantSchemas};
 use domicile_api::rights_targets::{IdentifierRequirements, TableErasure};
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::{Evidence, Finding};
@@ -63,46 +63,46 @@ use domicile_ledger::workflow_file::{System, Target};
 use domicile_shared::postgres::{PgConnector, StoreDatabase};
 
 /// The connector for one PostgreSQL database.
-pub struct PostgreSql {
-    source: Source,
+pub struct PostgreSqlConnector {
+    source: ConnectionSource,
     rules: Vec<TableErasure>,
     /// Empty, except in the result of [`Self::with_expanded_rules`].
     tenants: TenantSchemas,
     requirements: IdentifierRequirements,
     /// The identifier names of each rule.
-    needs: Vec<Vec<String>>,
+    rule_identifiers: Vec<Vec<String>>,
     residue: Option<Residue>,
-    limits: Limits,
-    eraser: Mutex<Option<Connection>>,
-    prober: Mutex<Option<Connection>>,
+    limits: ConnectorLimits,
+    erase_connection: Mutex<Option<TargetConnection>>,
+    probe_connection: Mutex<Option<TargetConnection>>,
     /// Whether erasures process the tables in reverse order. See [`queries::erase_sql`].
-    backwards: AtomicBool,
-    surveyed: Arc<survey::LastSurvey>,
+    reverse_order: AtomicBool,
+    scan_cache: Arc<survey::ScanCache>,
     key_cache: keys::KeyCache,
 }
 
 /// Where the connector gets its address and credentials from.
 #[derive(Clone)]
-enum Source {
+enum ConnectionSource {
     Store {
         database: StoreDatabase,
         role: String,
-        tls: PathBuf,
+        tls_dir: PathBuf,
         /// For a store other than the ledger's, the directory with a client certificate from that
         /// store's CA. If the certificate exists, it replaces the one in `tls_dir`.
-        own: PathBuf,
+        target_tls_dir: PathBuf,
     },
     /// A directory that contains `url` and optionally `ca.crt`.
     Url(PathBuf),
     /// A local server that is being restored and does not accept other clients yet.
-    Socket(Socket),
+    Socket(SocketAddress),
 }
 
 /// The address of a database that is reached through a Unix socket.
 #[derive(Clone, Debug)]
-pub struct Socket {
+pub struct SocketAddress {
     /// The directory that contains the server's socket.
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     pub port: u16,
     pub database: String,
     /// The role to connect as.
@@ -110,45 +110,45 @@ pub struct Socket {
 }
 
 /// An open transaction, and the rules as resolved within it.
-struct Begun {
-    rules: Vec<Rule>,
+struct TransactionContext {
+    rules: Vec<ResolvedRule>,
     /// What `rules` were resolved from, if a declared rule has a schema pattern.
-    expansion: Option<Expansion>,
+    expansion: Option<ExpandedRules>,
     /// The indexes of the rules of each statement.
     groups: Vec<Vec<usize>>,
     /// The first column of the result of the transaction's initial query.
-    mark: String,
+    initial_value: String,
     /// The public key with which journal entries are encrypted. Only a store with backups sets it.
-    sealed_for: Option<String>,
+    journal_recipient: Option<String>,
 }
 
-impl PostgreSql {
+impl PostgreSqlConnector {
     /// Creates a connector, which connects on first use.
     #[must_use]
     pub fn new(
         target: &Target,
         store: Option<&StoreDatabase>,
         rules: &[TableErasure],
-        tls: &Path,
-        credentials: &Path,
+        tls_dir: &Path,
+        credentials_dir: &Path,
         role: &str,
-        limits: Limits,
+        limits: ConnectorLimits,
     ) -> Self {
         let source = match store {
-            Some(database) => Source::Store {
+            Some(database) => ConnectionSource::Store {
                 database: database.clone(),
                 role: role.to_owned(),
-                tls: tls.to_owned(),
-                own: credentials.join(&target.name),
+                tls_dir: tls_dir.to_owned(),
+                target_tls_dir: credentials_dir.join(&target.name),
             },
-            None => Source::Url(credentials.join(&target.name)),
+            None => ConnectionSource::Url(credentials_dir.join(&target.name)),
         };
-        Self::on(source, target, rules, limits)
+        Self::from_source(source, target, rules, limits)
     }
 
     /// Creates a connector for a local database, with which a restore replays erasures.
     #[must_use]
-    pub fn over_socket(socket: Socket, rules: &[TableErasure], limits: Limits) -> Self {
+    pub fn over_socket(socket: SocketAddress, rules: &[TableErasure], limits: ConnectorLimits) -> Self {
         let target = Target {
             name: "restored".into(),
             regions: Vec::new(),
@@ -160,76 +160,76 @@ impl PostgreSql {
                 erase: rules.to_vec(),
             },
         };
-        Self::on(Source::Socket(socket), &target, rules, limits)
+        Self::from_source(ConnectionSource::Socket(socket), &target, rules, limits)
     }
 
-    fn on(source: Source, target: &Target, rules: &[TableErasure], limits: Limits) -> Self {
+    fn from_source(source: ConnectionSource, target: &Target, rules: &[TableErasure], limits: ConnectorLimits) -> Self {
         let requirements = match source {
             // A restore drops rules that do not fit the backup. The remaining ones must still be replayed for a data subject who
             // was erased by a dropped alternative.
-            Source::Socket(_) => IdentifierRequirements::default(),
-            Source::Store { .. } | Source::Url(_) => target.system.requirements(),
+            ConnectionSource::Socket(_) => IdentifierRequirements::default(),
+            ConnectionSource::Store { .. } | ConnectionSource::Url(_) => target.system.requirements(),
         };
         Self {
             source,
             rules: rules.to_vec(),
             tenants: TenantSchemas::default(),
             requirements,
-            needs: target.system.needs(),
-            residue: residue_of(target),
+            rule_identifiers: target.system.needs(),
+            residue: declared_residue(target),
             limits,
-            eraser: Mutex::new(None),
-            prober: Mutex::new(None),
-            backwards: AtomicBool::new(false),
-            surveyed: Arc::default(),
+            erase_connection: Mutex::new(None),
+            probe_connection: Mutex::new(None),
+            reverse_order: AtomicBool::new(false),
+            scan_cache: Arc::default(),
             key_cache: keys::KeyCache::default(),
         }
     }
 
-    async fn connect(&self, name: &str) -> Result<Connection, TargetError> {
+    async fn connect(&self, application_name: &str) -> Result<TargetConnection, TargetError> {
         // Read the credentials on every connect, because certificates and passwords are rotated at
         // run time.
         let address = match &self.source {
-            Source::Store {
+            ConnectionSource::Store {
                 database,
                 role,
-                tls,
-                own,
+                tls_dir,
+                target_tls_dir,
             } => {
-                let own = Some(own).filter(|own| own.join("tls.crt").exists());
-                PgConnector::for_store(database, role, own.unwrap_or(tls), name)
+                let target_tls_dir = Some(target_tls_dir).filter(|target_tls_dir| target_tls_dir.join("tls.crt").exists());
+                PgConnector::for_store(database, role, target_tls_dir.unwrap_or(tls_dir), application_name)
             }
-            Source::Url(dir) => {
-                let (url, ca) = url_and_authority(dir)?;
-                PgConnector::from_url(&url, ca.as_deref(), name)
+            ConnectionSource::Url(dir) => {
+                let (url, ca) = read_url_and_ca(dir)?;
+                PgConnector::from_url(&url, ca.as_deref(), application_name)
             }
-            Source::Socket(at) => Ok(PgConnector::from_socket(
-                &at.folder,
-                at.port,
-                &at.database,
-                &at.role,
-                name,
+            ConnectionSource::Socket(socket) => Ok(PgConnector::from_socket(
+                &socket.dir,
+                socket.port,
+                &socket.database,
+                &socket.role,
+                application_name,
             )),
         };
-        let address = address.map_err(|t| fault::of_trouble(&t))?;
+        let address = address.map_err(|e| fault::from_connect_error(&e))?;
         let connecting = address.connect_primary(self.limits.connect);
-        let session = connecting.await.map_err(|t| fault::of_trouble(&t))?;
+        let session = connecting.await.map_err(|e| fault::from_connect_error(&e))?;
         // A generic plan of the catalog queries assumes a few tables, and is ten times slower for hundreds of tenants.
-        let prepares = !matches!(self.source, Source::Url(_)) && !self.has_patterns();
-        Ok(Connection::new(session, prepares))
+        let use_prepared = !matches!(self.source, ConnectionSource::Url(_)) && !self.has_patterns();
+        Ok(TargetConnection::new(session, use_prepared))
     }
 
     /// Takes the connection out of `slot`, or opens a new one, and returns it with whether it was
     /// reused. The slot stays empty meanwhile, so that a canceled operation cannot leave a
     /// connection with an open transaction in it.
-    async fn take(
+    async fn acquire_connection(
         &self,
-        slot: &mut Option<Connection>,
-        name: &str,
-    ) -> Result<(Connection, bool), Fault> {
-        match slot.take().filter(|l| !l.session.client.is_closed()) {
+        slot: &mut Option<TargetConnection>,
+        application_name: &str,
+    ) -> Result<(TargetConnection, bool), ConnectorError> {
+        match slot.take().filter(|idle| !idle.session.client.is_closed()) {
             Some(connection) => Ok((connection, true)),
-            None => Ok((self.connect(name).await.map_err(Fault::whole)?, false)),
+            None => Ok((self.connect(application_name).await.map_err(ConnectorError::for_batch)?, false)),
         }
     }
 
@@ -240,48 +240,48 @@ impl PostgreSql {
     /// for example after a server restart. All operations are idempotent. An erasure that may have
     /// been applied is not retried, because the retry would find nothing and report that there
     /// never was any data.
-    async fn put(
+    async fn release_connection(
         &self,
-        slot: &mut Option<Connection>,
-        (connection, kept): (Connection, bool),
-        fault: Option<&Fault>,
+        slot: &mut Option<TargetConnection>,
+        (connection, reused): (TargetConnection, bool),
+        error: Option<&ConnectorError>,
     ) -> bool {
-        let Some(fault) = fault else {
+        let Some(error) = error else {
             *slot = Some(connection);
             return false;
         };
-        if fault.broken {
-            return kept && fault.failure.reason != FailureReason::Timeout && !fault.failure.maybe_applied;
+        if error.connection_broken {
+            return reused && error.failure.reason != FailureReason::Timeout && !error.failure.maybe_applied;
         }
-        let undo = self.asked(
+        let rollback = self.await_query(
             connection.session.client.batch_execute("ROLLBACK"),
             "roll back the transaction",
         );
-        if undo.await.is_ok() {
+        if rollback.await.is_ok() {
             *slot = Some(connection);
         }
         false
     }
 
     /// Awaits a query under the response timeout, and classifies its error.
-    async fn asked<T>(
+    async fn await_query<T>(
         &self,
-        answer: impl Future<Output = Result<T, tokio_postgres::Error>>,
-        doing: &str,
-    ) -> Result<T, Fault> {
-        let answer = within(self.limits.answer, answer, doing).await?;
-        answer.map_err(|e| Fault::of(&e, doing))
+        query: impl Future<Output = Result<T, tokio_postgres::Error>>,
+        action: &str,
+    ) -> Result<T, ConnectorError> {
+        let query = with_timeout(self.limits.response, query, action).await?;
+        query.map_err(|e| ConnectorError::from_postgres(&e, action))
     }
 
     /// Starts a transaction, runs the query `initial`, and resolves the rules against the catalog.
     /// The statements are pipelined in one round trip, except on a connection's first use.
     async fn begin(
         &self,
-        connection: &Connection,
-        begin: &str,
-        mark: &'static str,
-    ) -> Result<Begun, Fault> {
-        let expansion = Box::pin(self.expand(connection)).await?;
+        connection: &TargetConnection,
+        begin_sql: &str,
+        initial: &'static str,
+    ) -> Result<TransactionContext, ConnectorError> {
+        let expansion = Box::pin(self.expand_patterns(connection)).await?;
         let listed = expansion.as_ref().map_or(&self.rules, |e| &e.rules);
         let (schemas, tables) = split_tables(listed);
         let columns: BTreeSet<&str> = listed
@@ -293,7 +293,7 @@ impl PostgreSql {
             .map(String::as_str)
             .collect();
         let columns = Vec::from_iter(columns);
-        let of: [Parameter<'_>; 3] = [
+        let params: [Parameter<'_>; 3] = [
             (&schemas, Type::TEXT_ARRAY),
             (&tables, Type::TEXT_ARRAY),
             (&columns, Type::TEXT_ARRAY),
@@ -301,73 +301,73 @@ impl PostgreSql {
         let constraints = async {
             match keys::are_needed(listed) {
                 true => connection
-                    .row(keys::CONSTRAINTS_VERSION, &[])
+                    .query_one(keys::CONSTRAINTS_VERSION_SQL, &[])
                     .await?
                     .try_get::<_, Option<String>>(0),
                 false => Ok(None),
             }
         };
-        let (begun, mark, tables, columns, constraints) = self
-            .asked(
+        let (begin_result, initial, tables, columns, constraints) = self
+            .await_query(
                 // Boxed because the joined future is large.
                 Box::pin(async {
                     // Pipelined in this order.
                     Ok(join!(
-                        connection.session.client.batch_execute(begin),
-                        connection.row(mark, &[]),
-                        connection.rows(catalogue::TABLES, &of[..2]),
-                        connection.rows(catalogue::COLUMNS, &of),
+                        connection.session.client.batch_execute(begin_sql),
+                        connection.query_one(initial, &[]),
+                        connection.query(catalogue::TABLES_SQL, &params[..2]),
+                        connection.query(catalogue::COLUMNS_SQL, &params),
                         constraints,
                     ))
                 }),
                 "read the table definitions",
             )
             .await?;
-        let doing = "read the table definitions";
-        let at = |e| Fault::of(&e, doing);
-        begun.map_err(at)?;
-        let marked = mark.map_err(at)?;
-        let mark = marked.try_get(0).map_err(at)?;
-        let sealed_for = match marked.len() {
+        let action = "read the table definitions";
+        let to_error = |e| ConnectorError::from_postgres(&e, action);
+        begin_result.map_err(to_error)?;
+        let initial_row = initial.map_err(to_error)?;
+        let initial = initial_row.try_get(0).map_err(to_error)?;
+        let journal_recipient = match initial_row.len() {
             1 => None,
-            _ => marked.try_get(1).map_err(at)?,
+            _ => initial_row.try_get(1).map_err(to_error)?,
         };
-        let (tables, columns) = (tables.map_err(at)?, columns.map_err(at)?);
-        let mut seen = Catalogue::from_rows(&tables, &columns).map_err(at)?;
-        if let Some(version) = constraints.map_err(at)? {
+        let (tables, columns) = (tables.map_err(to_error)?, columns.map_err(to_error)?);
+        let mut catalog = Catalog::from_rows(&tables, &columns).map_err(to_error)?;
+        if let Some(version) = constraints.map_err(to_error)? {
             // Renaming a schema can add a tenant without changing any constraint.
-            let oids: u64 = seen.tables.values().map(|t| u64::from(t.oid)).sum();
+            let oids: u64 = catalog.tables.values().map(|t| u64::from(t.oid)).sum();
             let version = format!("{version} {oids}");
-            seen.keys = self.join_keys(connection, listed, version).await?;
+            catalog.keys = self.join_keys(connection, listed, version).await?;
         }
-        let rules = understand(listed, &seen).map_err(Fault::whole)?;
-        Ok(Begun {
-            groups: statement_groups(listed, &rules, &seen.keys),
+        let rules = resolve_rules(listed, &catalog).map_err(ConnectorError::for_batch)?;
+        Ok(TransactionContext {
+            groups: statement_groups(listed, &rules, &catalog.keys),
             expansion,
             rules,
-            mark,
-            sealed_for,
+            initial_value: initial,
+            journal_recipient,
         })
     }
 
     /// Returns the timeout for a statement that erases or reads all tables: one response timeout
     /// for each table, capped at the operation timeout. Beyond that the caller has given up, and
     /// the statement would only keep rows locked.
-    fn patience(&self) -> Duration {
+    fn statement_timeout(&self) -> Duration {
         if self.has_patterns() {
-            return self.limits.whole;
+            return self.limits.operation;
         }
         let tables = u32::try_from(self.rules.len()).unwrap_or(1).max(1);
-        patience(&self.limits, tables)
+        timeout_for_tables(&self.limits, tables)
     }
 
     /// Returns an abbreviated list of the table names, for error messages.
-    fn tables(&self) -> String {
-        const NAMED: usize = 3;
+    fn table_summary(&self) -> String {
+        const MAX_NAMES: usize = 3;
         let mut names: Vec<&str> = self.rules.iter().map(|r| r.table.as_str()).collect();
         names.dedup();
-        let more = names.len().saturating_sub(NAMED);
-        names.truncate(NAMED);
+        let more = names.len().saturating_sub(MAX_NAMES);
+        names.truncate(MAX_NAMES);
         match more {
             0 => names.join(", "),
             more => format!("{} and {more} more", names.join(", ")),
@@ -375,46 +375,46 @@ impl PostgreSql {
     }
 
     /// Separates the subjects to process from those whose identifiers are invalid for this target.
-    fn people<'a, T>(&self, subjects: &'a [Subject<'a>]) -> (Vec<Person<'a>>, Answers<T>) {
-        sort_out(subjects, &self.requirements, &self.needs)
+    fn validate_batch<'a, T>(&self, subjects: &'a [Subject<'a>]) -> (Vec<BatchItem<'a>>, PendingResults<T>) {
+        validate_subjects(subjects, &self.requirements, &self.rule_identifiers)
     }
 }
 
-fn patience(limits: &Limits, tables: u32) -> Duration {
-    (limits.answer * tables).min(limits.whole)
+fn timeout_for_tables(limits: &ConnectorLimits, tables: u32) -> Duration {
+    (limits.response * tables).min(limits.operation)
 }
 
 /// Returns the server-side timeout, in milliseconds, for a client-side timeout. The server times
 /// out first, so that PostgreSQL reports the cause and the connection remains usable.
-fn limit_within(patience: Duration) -> u128 {
-    (patience * 4 / 5).as_millis()
+fn server_timeout_ms(client_timeout: Duration) -> u128 {
+    (client_timeout * 4 / 5).as_millis()
 }
 
 /// Awaits a future under a timeout.
-async fn within<T>(
-    time: Duration,
-    answer: impl Future<Output = T>,
-    doing: &str,
-) -> Result<T, Fault> {
-    let answer = tokio::time::timeout(time, answer).await;
-    answer.map_err(|_| Fault::late(doing, time))
+async fn with_timeout<T>(
+    timeout: Duration,
+    future: impl Future<Output = T>,
+    action: &str,
+) -> Result<T, ConnectorError> {
+    let future = tokio::time::timeout(timeout, future).await;
+    future.map_err(|_| ConnectorError::timed_out(action, timeout))
 }
 
-impl Connector for PostgreSql {
+impl Connector for PostgreSqlConnector {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Answer<Evidence>, TargetError>> {
-        async move { self.explain(self.erase_all(subjects).await).await }.boxed()
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        async move { self.explain_failures(self.erase_all(subjects).await).await }.boxed()
     }
 
     fn probe<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
-    ) -> BoxFuture<'a, Result<Answer<Presence>, TargetError>> {
+    ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
         async move {
-            self.tell_exceptions(self.probe_all(subjects, erased).await)
+            self.add_residue_exceptions(self.probe_all(subjects, erased).await)
                 .await
         }
         .boxed()
@@ -423,9 +423,9 @@ impl Connector for PostgreSql {
     fn export<'a>(
         &'a self,
         subject: Subject<'a>,
-        to: &'a mut dyn ExportWriter,
+        writer: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
-        let export = self.export_all(subject, to);
+        let export = self.export_all(subject, writer);
         async move { Ok(self.without_empty_tenants(export.await?)) }.boxed()
     }
 
@@ -437,7 +437,7 @@ impl Connector for PostgreSql {
     }
 
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
-        self.survey().boxed()
+        self.run_coverage_scan().boxed()
     }
 
     fn residue(&self) -> Option<Residue> {
@@ -450,9 +450,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn many_tables_are_waited_for_no_longer_than_anything() {
-        let limits = Limits::default();
-        assert_eq!(patience(&limits, 2), Duration::from_secs(60));
-        assert_eq!(patience(&limits, 64), Duration::from_secs(300));
+    fn statement_timeout_is_capped_at_operation_timeout() {
+        let limits = ConnectorLimits::default();
+        assert_eq!(timeout_for_tables(&limits, 2), Duration::from_secs(60));
+        assert_eq!(timeout_for_tables(&limits, 64), Duration::from_secs(300));
     }
 }

@@ -10,50 +10,50 @@ pub mod export;
 
 use std::fmt::Write as _;
 
-use super::catalogue::split;
-use super::clearing::Clear;
-use super::following::Follow;
-use super::rules::{Column, Rule};
-use super::statements::quote;
+use super::catalogue::split_table_name;
+use super::clearing::ClearedColumn;
+use super::following::TableJoin;
+use super::rules::{MatchColumn, ResolvedRule};
+use super::statements::quote_ident;
 
 /// The built-in equality operator, independent of the search path.
-const IS: &str = "OPERATOR(pg_catalog.=)";
+const EQ: &str = "OPERATOR(pg_catalog.=)";
 
 /// Assigns statement parameters to rules. Rules that search for the same values share a *source*, a
 /// set of array parameters that is sent once.
 #[derive(Clone)]
-pub struct Layout<'r> {
+pub struct ParameterLayout<'r> {
     /// For each source, the number of its first parameter and its columns. The first parameter
     /// holds the subjects' batch positions, and is followed by one parameter for each column.
-    pub sources: Vec<(usize, &'r [Column])>,
+    pub sources: Vec<(usize, &'r [MatchColumn])>,
     /// For each rule, the index of its source. `None` if the rule finds rows only through joins.
-    of: Vec<Option<usize>>,
+    source_by_rule: Vec<Option<usize>>,
     /// The rules that the statement applies, or all rules if unset. The tables of other rules are
     /// read only for joins.
     group: Option<&'r [usize]>,
 }
 
-impl<'r> Layout<'r> {
+impl<'r> ParameterLayout<'r> {
     #[must_use]
-    pub fn new(rules: &'r [Rule]) -> Self {
-        let (mut sources, mut next): (Vec<(usize, &[Column])>, usize) = (Vec::new(), 1);
-        let of = rules.iter().map(|rule| {
+    pub fn new(rules: &'r [ResolvedRule]) -> Self {
+        let (mut sources, mut next_param): (Vec<(usize, &[MatchColumn])>, usize) = (Vec::new(), 1);
+        let source_by_rule = rules.iter().map(|rule| {
             if rule.columns.is_empty() {
                 return None;
             }
-            let known = sources
+            let existing = sources
                 .iter()
-                .position(|(_, s)| ask_alike(s, &rule.columns));
-            Some(known.unwrap_or_else(|| {
-                sources.push((next, &rule.columns));
-                next += 1 + rule.columns.len();
+                .position(|(_, s)| have_same_parameters(s, &rule.columns));
+            Some(existing.unwrap_or_else(|| {
+                sources.push((next_param, &rule.columns));
+                next_param += 1 + rule.columns.len();
                 sources.len() - 1
             }))
         });
-        let of = of.collect();
+        let source_by_rule = source_by_rule.collect();
         Self {
             sources,
-            of,
+            source_by_rule,
             group: None,
         }
     }
@@ -74,102 +74,102 @@ impl<'r> Layout<'r> {
 
     /// Returns the index of a rule's source in [`ParameterLayout::sources`].
     #[must_use]
-    pub fn source(&self, rule: usize) -> Option<usize> {
-        self.of.get(rule).copied().flatten()
+    pub fn source_index(&self, rule: usize) -> Option<usize> {
+        self.source_by_rule.get(rule).copied().flatten()
     }
 }
 
 /// Returns whether two column lists search for the same values, regardless of the column names.
-fn ask_alike(some: &[Column], others: &[Column]) -> bool {
-    let alike =
-        |(a, b): (&Column, &Column)| a.identifier == b.identifier && a.comparing == b.comparing;
-    some.len() == others.len() && some.iter().zip(others).all(alike)
+fn have_same_parameters(left: &[MatchColumn], right: &[MatchColumn]) -> bool {
+    let is_equivalent =
+        |(a, b): (&MatchColumn, &MatchColumn)| a.identifier == b.identifier && a.comparison == b.comparison;
+    left.len() == right.len() && left.iter().zip(right).all(is_equivalent)
 }
 
 /// The SQL fragments that select a rule's rows for the data subjects in a batch.
-struct Match {
+struct RowSelection {
     /// The `FROM` items, which pair each subject's batch position with identifier values or parent
     /// keys.
     from: String,
     /// Conditions between the `FROM` items.
-    joined: Vec<String>,
+    join_conditions: Vec<String>,
     /// Conditions on the table row `t`.
-    rows: Vec<String>,
+    row_conditions: Vec<String>,
     /// The expression for the subject's batch position.
-    person: String,
+    position: String,
 }
 
-impl Match {
-    fn all(&self) -> String {
-        let all: Vec<&str> = self
-            .joined
+impl RowSelection {
+    fn where_clause(&self) -> String {
+        let conditions: Vec<&str> = self
+            .join_conditions
             .iter()
-            .chain(&self.rows)
+            .chain(&self.row_conditions)
             .map(String::as_str)
             .collect();
-        all.join(" AND ")
+        conditions.join(" AND ")
     }
 }
 
 /// Builds a statement and its common table expressions (CTEs).
-struct Writer<'r> {
-    rules: &'r [Rule],
-    layout: &'r Layout<'r>,
+struct StatementBuilder<'r> {
+    rules: &'r [ResolvedRule],
+    layout: &'r ParameterLayout<'r>,
     /// The CTEs, each as `name AS (…)`. A CTE may refer to earlier ones.
-    parts: Vec<String>,
+    ctes: Vec<String>,
     /// The CTEs that select parent rows, with their names, for reuse.
-    followed: Vec<(Followed, String)>,
+    parent_ctes: Vec<(ParentCteKey, String)>,
 }
 
 /// Identifies a CTE of parent rows by its rule indexes and referenced columns.
-type Followed = (Vec<usize>, Vec<String>);
+type ParentCteKey = (Vec<usize>, Vec<String>);
 
-impl<'r> Writer<'r> {
-    fn new(rules: &'r [Rule], layout: &'r Layout<'r>) -> Self {
+impl<'r> StatementBuilder<'r> {
+    fn new(rules: &'r [ResolvedRule], layout: &'r ParameterLayout<'r>) -> Self {
         Self {
             rules,
             layout,
-            parts: Vec::new(),
-            followed: Vec::new(),
+            ctes: Vec::new(),
+            parent_ctes: Vec::new(),
         }
     }
 
     /// Returns the selection of the rows that a rule erases.
-    fn matching(&mut self, at: usize, rule: &'r Rule) -> Match {
-        let mut found = self.matching_with_shared(at, rule);
-        found.rows.extend(self.unshared(rule));
-        found
+    fn select_rows(&mut self, index: usize, rule: &'r ResolvedRule) -> RowSelection {
+        let mut selection = self.select_rows_with_shared(index, rule);
+        selection.row_conditions.extend(self.unshared_conditions(rule));
+        selection
     }
 
     /// Returns the conditions that only rows of the data subjects in this batch refer to `t`. If
     /// two subjects who share a row are erased together, the row must not be kept for either of
     /// them.
-    fn unshared(&mut self, rule: &Rule) -> Vec<String> {
+    fn unshared_conditions(&mut self, rule: &ResolvedRule) -> Vec<String> {
         let mut conditions = Vec::with_capacity(rule.referrers.len());
         for referrer in &rule.referrers {
-            let links = referrer.join.links.iter().map(|link| {
+            let comparisons = referrer.join.column_pairs.iter().map(|pair| {
                 format!(
                     "t.{} {} r.{}",
-                    quote(&link.column),
-                    link.equals,
-                    quote(&link.referenced)
+                    quote_ident(&pair.column),
+                    pair.operator,
+                    quote_ident(&pair.referenced)
                 )
             });
-            let mut refers: Vec<String> = links.collect();
+            let mut predicates: Vec<String> = comparisons.collect();
             if !referrer.join.rules.is_empty() {
-                let own = self.rows(&referrer.join.rules);
-                let name = format!("o{}", self.parts.len());
-                self.parts.push(format!("{name} AS MATERIALIZED ({own})"));
-                refers.push(format!(
-                    "NOT EXISTS (SELECT FROM {name} AS o WHERE o.o {IS} r.tableoid AND o.c {IS} r.ctid)"
+                let own_rows = self.row_ids_sql(&referrer.join.rules);
+                let name = format!("o{}", self.ctes.len());
+                self.ctes.push(format!("{name} AS MATERIALIZED ({own_rows})"));
+                predicates.push(format!(
+                    "NOT EXISTS (SELECT FROM {name} AS o WHERE o.o {EQ} r.tableoid AND o.c {EQ} r.ctid)"
                 ));
             }
-            let (schema, table) = split(&referrer.name);
+            let (schema, table) = split_table_name(&referrer.name);
             conditions.push(format!(
                 "NOT EXISTS (SELECT FROM {}.{} AS r WHERE {})",
-                quote(&schema),
-                quote(&table),
-                refers.join(" AND ")
+                quote_ident(&schema),
+                quote_ident(&table),
+                predicates.join(" AND ")
             ));
         }
         conditions
@@ -177,112 +177,112 @@ impl<'r> Writer<'r> {
 
     /// Returns a query for the table OID and tuple ID of each distinct row that any of these rules
     /// erases.
-    fn rows(&mut self, places: &[usize]) -> String {
-        self.rows_by(places, Self::matching)
+    fn row_ids_sql(&mut self, rule_indexes: &[usize]) -> String {
+        self.row_ids_sql_with(rule_indexes, Self::select_rows)
     }
 
-    fn rows_by(
+    fn row_ids_sql_with(
         &mut self,
-        places: &[usize],
-        matching: fn(&mut Self, usize, &'r Rule) -> Match,
+        rule_indexes: &[usize],
+        select: fn(&mut Self, usize, &'r ResolvedRule) -> RowSelection,
     ) -> String {
-        let all = self.rules;
-        let rules = places.iter().filter_map(|at| Some((*at, all.get(*at)?)));
-        let found = rules.map(|(at, rule)| {
-            let found = matching(self, at, rule);
+        let all_rules = self.rules;
+        let rules = rule_indexes.iter().filter_map(|index| Some((*index, all_rules.get(*index)?)));
+        let selection = rules.map(|(index, rule)| {
+            let selection = select(self, index, rule);
             // DISTINCT: two identifiers, or two rules of a parent table, can lead to the same row.
             format!(
                 "SELECT DISTINCT t.tableoid AS o, t.ctid AS c FROM {} AS t, {} WHERE {}",
-                table(rule),
-                found.from,
-                found.all()
+                qualified_table(rule),
+                selection.from,
+                selection.where_clause()
             )
         });
-        found.collect::<Vec<_>>().join(" UNION ")
+        selection.collect::<Vec<_>>().join(" UNION ")
     }
 
     /// Returns the selection of a rule's rows, including rows that other data subjects share.
-    fn matching_with_shared(&mut self, at: usize, rule: &'r Rule) -> Match {
-        let (mut from, mut joined, mut rows) = (Vec::new(), Vec::new(), Vec::new());
-        let mut person: Option<String> = None;
-        let source = self.layout.source(at);
-        if let Some((first, columns)) = source.and_then(|s| self.layout.sources.get(s)) {
-            from.push(people(*first, columns));
-            person = Some("s.n".into());
+    fn select_rows_with_shared(&mut self, index: usize, rule: &'r ResolvedRule) -> RowSelection {
+        let (mut from, mut join_conditions, mut row_conditions) = (Vec::new(), Vec::new(), Vec::new());
+        let mut position: Option<String> = None;
+        let source = self.layout.source_index(index);
+        if let Some((first_param, columns)) = source.and_then(|s| self.layout.sources.get(s)) {
+            from.push(unnest_subjects_sql(*first_param, columns));
+            position = Some("s.n".into());
             for (i, column) in rule.columns.iter().enumerate() {
-                let name = format!("t.{}", quote(&column.name));
-                rows.push(column.comparing.condition(&name, &format!("s.c{i}")));
+                let name = format!("t.{}", quote_ident(&column.name));
+                row_conditions.push(column.comparison.condition(&name, &format!("s.c{i}")));
             }
         }
-        rows.extend(rule.only.iter().map(|only| only.condition("t")));
-        for key in &rule.unset_keys {
+        row_conditions.extend(rule.filters.iter().map(|filter| filter.condition("t")));
+        for key in &rule.null_keys {
             // A foreign key refers to nothing as soon as one of its columns is NULL.
             let nulls: Vec<String> = key
                 .iter()
-                .map(|c| format!("t.{} IS NULL", quote(c)))
+                .map(|c| format!("t.{} IS NULL", quote_ident(c)))
                 .collect();
-            rows.push(format!("({})", nulls.join(" OR ")));
+            row_conditions.push(format!("({})", nulls.join(" OR ")));
         }
-        for (i, follow) in rule.follows.iter().enumerate() {
-            let name = self.followed(follow);
+        for (i, join) in rule.joins.iter().enumerate() {
+            let name = self.parent_cte(join);
             from.push(format!("{name} AS p{i}"));
-            match &person {
-                Some(person) => joined.push(format!("p{i}.n {IS} {person}")),
-                None => person = Some(format!("p{i}.n")),
+            match &position {
+                Some(position) => join_conditions.push(format!("p{i}.n {EQ} {position}")),
+                None => position = Some(format!("p{i}.n")),
             }
-            for (k, link) in follow.links.iter().enumerate() {
-                let column = quote(&link.column);
-                rows.push(format!("t.{column} {} p{i}.k{k}", link.equals));
+            for (k, pair) in join.column_pairs.iter().enumerate() {
+                let column = quote_ident(&pair.column);
+                row_conditions.push(format!("t.{column} {} p{i}.k{k}", pair.operator));
             }
         }
-        Match {
+        RowSelection {
             from: from.join(", "),
-            joined,
-            rows,
-            person: person.unwrap_or_else(|| "NULL".into()),
+            join_conditions,
+            row_conditions,
+            position: position.unwrap_or_else(|| "NULL".into()),
         }
     }
 
     /// Returns the name of the CTE that selects a join's parent rows, as batch positions and
     /// referenced columns. Adds the CTE on first use.
-    fn followed(&mut self, follow: &Follow) -> String {
-        let referenced = follow.links.iter().map(|l| l.referenced.clone());
-        let wanted: Followed = (follow.rules.clone(), referenced.collect());
-        if let Some((_, name)) = self.followed.iter().find(|(known, _)| *known == wanted) {
+    fn parent_cte(&mut self, join: &TableJoin) -> String {
+        let referenced = join.column_pairs.iter().map(|l| l.referenced.clone());
+        let cte_key: ParentCteKey = (join.rules.clone(), referenced.collect());
+        if let Some((_, name)) = self.parent_ctes.iter().find(|(existing, _)| *existing == cte_key) {
             return name.clone();
         }
-        let mut selects = Vec::with_capacity(follow.rules.len());
-        for at in &follow.rules {
-            let Some(rule) = self.rules.get(*at) else {
+        let mut selects = Vec::with_capacity(join.rules.len());
+        for index in &join.rules {
+            let Some(rule) = self.rules.get(*index) else {
                 continue;
             };
             // The recursion ends because rules with cyclic joins are rejected.
-            let found = self.matching(*at, rule);
+            let selection = self.select_rows(*index, rule);
             let mut keys = String::new();
-            for (k, link) in follow.links.iter().enumerate() {
+            for (k, pair) in join.column_pairs.iter().enumerate() {
                 // Writing to a String can't fail.
-                let _ = write!(keys, ", t.{} AS k{k}", quote(&link.referenced));
+                let _ = write!(keys, ", t.{} AS k{k}", quote_ident(&pair.referenced));
             }
             selects.push(format!(
                 "SELECT {} AS n{keys} FROM {} AS t, {} WHERE {}",
-                found.person,
-                table(rule),
-                found.from,
-                found.all()
+                selection.position,
+                qualified_table(rule),
+                selection.from,
+                selection.where_clause()
             ));
         }
-        let name = format!("f{}", self.followed.len());
-        self.parts
+        let name = format!("f{}", self.parent_ctes.len());
+        self.ctes
             .push(format!("{name} AS ({})", selects.join(" UNION ALL ")));
-        self.followed.push((wanted, name.clone()));
+        self.parent_ctes.push((cte_key, name.clone()));
         name
     }
 
     fn finish(self, select: &str) -> String {
-        if self.parts.is_empty() {
+        if self.ctes.is_empty() {
             select.to_owned()
         } else {
-            format!("WITH {} {select}", self.parts.join(", "))
+            format!("WITH {} {select}", self.ctes.join(", "))
         }
     }
 }
@@ -293,11 +293,11 @@ impl<'r> Writer<'r> {
 /// With several arrays, `unnest` is SQL syntax rather than a function name, and always means the
 /// built-in. There are always several, because this function is not called for a rule without
 /// columns.
-fn people(first: usize, columns: &[Column]) -> String {
-    let mut arrays = format!("${first}::pg_catalog.int4[]");
+fn unnest_subjects_sql(first_param: usize, columns: &[MatchColumn]) -> String {
+    let mut arrays = format!("${first_param}::pg_catalog.int4[]");
     let mut names = "n".to_owned();
     for (i, column) in columns.iter().enumerate() {
-        let _ = write!(arrays, ", ${}{}", first + 1 + i, column.comparing.cast());
+        let _ = write!(arrays, ", ${}{}", first_param + 1 + i, column.comparison.array_cast());
         let _ = write!(names, ", c{i}");
     }
     format!("unnest({arrays}) AS s({names})")
@@ -305,23 +305,23 @@ fn people(first: usize, columns: &[Column]) -> String {
 
 /// Returns the quoted, schema-qualified name of a rule's table.
 #[must_use]
-pub fn table(rule: &Rule) -> String {
-    format!("{}.{}", quote(&rule.schema), quote(&rule.table))
+pub fn qualified_table(rule: &ResolvedRule) -> String {
+    format!("{}.{}", quote_ident(&rule.schema), quote_ident(&rule.table))
 }
 
 /// Returns an `AND` clause that selects rows with a column that is not yet cleared. Empty for a
 /// rule that deletes rows.
-fn is_left(rule: &Rule) -> String {
-    if rule.clears.is_empty() {
+fn not_cleared_clause(rule: &ResolvedRule) -> String {
+    if rule.cleared_columns.is_empty() {
         return String::new();
     }
-    let left: Vec<String> = rule.clears.iter().map(Clear::is_left).collect();
-    format!(" AND ({})", left.join(" OR "))
+    let conditions: Vec<String> = rule.cleared_columns.iter().map(ClearedColumn::not_cleared_sql).collect();
+    format!(" AND ({})", conditions.join(" OR "))
 }
 
 /// Stands in for the batch position in the count of rows that a join found but that the statement
 /// did not erase. Once their parent rows are erased, such rows could never be found again.
-pub const MISSED: i32 = -1;
+pub const MISSED_ROWS: i32 = -1;
 
 /// Returns the statement that erases by all rules of the layout.
 ///
@@ -330,56 +330,56 @@ pub const MISSED: i32 = -1;
 /// `reverse_order` processes the last table first, which matters if a trigger modifies one table
 /// before rows of another are deleted.
 #[must_use]
-pub fn erase(rules: &[Rule], layout: &Layout<'_>, backwards: bool) -> String {
-    let mut writer = Writer::new(rules, layout);
+pub fn erase_sql(rules: &[ResolvedRule], layout: &ParameterLayout<'_>, reverse_order: bool) -> String {
+    let mut builder = StatementBuilder::new(rules, layout);
     let mut counts = Vec::with_capacity(rules.len());
     // These checks come last, because PostgreSQL runs the data-modifying CTEs in the order in which
     // they are first read.
     let mut missed = Vec::new();
-    for (at, rule) in rules.iter().enumerate().filter(|(_, r)| !r.is_view) {
-        if !layout.applies(at) {
+    for (index, rule) in rules.iter().enumerate().filter(|(_, r)| !r.is_materialized_view) {
+        if !layout.applies(index) {
             continue;
         }
-        let of_table: Vec<usize> = (0..rules.len())
+        let table_rules: Vec<usize> = (0..rules.len())
             .filter(|other| rules.get(*other).is_some_and(|r| r.oid == rule.oid))
             .collect();
-        let decided = |r: &Rule| !r.clears.is_empty() || !r.follows.is_empty();
-        let decided = |at: &usize| rules.get(*at).is_some_and(decided);
-        if of_table.len() > 1 && of_table.iter().any(decided) {
-            if of_table.first() == Some(&at) {
-                counts.push(erase_together(&mut writer, &of_table, &mut missed));
+        let clears_or_joins = |r: &ResolvedRule| !r.cleared_columns.is_empty() || !r.joins.is_empty();
+        let clears_or_joins = |index: &usize| rules.get(*index).is_some_and(clears_or_joins);
+        if table_rules.len() > 1 && table_rules.iter().any(clears_or_joins) {
+            if table_rules.first() == Some(&index) {
+                counts.push(merge_table_rules(&mut builder, &table_rules, &mut missed));
             }
             continue;
         }
-        let found = writer.matching(at, rule);
-        let (table, from, person, all) = (table(rule), &found.from, &found.person, found.all());
-        if !rule.follows.is_empty() {
+        let selection = builder.select_rows(index, rule);
+        let (table, from, position, conditions) = (qualified_table(rule), &selection.from, &selection.position, selection.where_clause());
+        if !rule.joins.is_empty() {
             missed.push(format!(
-                "SELECT {at}, {MISSED}, f.n OPERATOR(pg_catalog.-) d.n FROM (SELECT pg_catalog.count(*) AS n FROM \
-                 (SELECT DISTINCT t.tableoid, t.ctid FROM {table} AS t, {from} WHERE {all}{}) AS t) AS f, \
-                 (SELECT pg_catalog.count(*) AS n FROM d{at}) AS d",
-                is_left(rule)
+                "SELECT {index}, {MISSED_ROWS}, f.n OPERATOR(pg_catalog.-) d.n FROM (SELECT pg_catalog.count(*) AS n FROM \
+                 (SELECT DISTINCT t.tableoid, t.ctid FROM {table} AS t, {from} WHERE {conditions}{}) AS t) AS f, \
+                 (SELECT pg_catalog.count(*) AS n FROM d{index}) AS d",
+                not_cleared_clause(rule)
             ));
         }
-        let change = if rule.clears.is_empty() {
-            format!("DELETE FROM {table} AS t USING {from} WHERE {all}")
+        let change = if rule.cleared_columns.is_empty() {
+            format!("DELETE FROM {table} AS t USING {from} WHERE {conditions}")
         } else {
             let set: Vec<String> = rule
-                .clears
+                .cleared_columns
                 .iter()
-                .map(|c| format!("{} = {}", quote(&c.column), c.new_value()))
+                .map(|c| format!("{} = {}", quote_ident(&c.column), c.value_sql()))
                 .collect();
-            let (set, left) = (set.join(", "), is_left(rule));
-            format!("UPDATE {table} AS t SET {set} FROM {from} WHERE {all}{left}")
+            let (set, not_cleared) = (set.join(", "), not_cleared_clause(rule));
+            format!("UPDATE {table} AS t SET {set} FROM {from} WHERE {conditions}{not_cleared}")
         };
-        writer
-            .parts
-            .push(format!("d{at} AS ({change} RETURNING {person} AS n)"));
+        builder
+            .ctes
+            .push(format!("d{index} AS ({change} RETURNING {position} AS n)"));
         counts.push(format!(
-            "SELECT {at}, n, pg_catalog.count(*) FROM d{at} GROUP BY n"
+            "SELECT {index}, n, pg_catalog.count(*) FROM d{index} GROUP BY n"
         ));
     }
-    if backwards {
+    if reverse_order {
         counts.reverse();
     }
     if counts.is_empty() {
@@ -387,24 +387,24 @@ pub fn erase(rules: &[Rule], layout: &Layout<'_>, backwards: bool) -> String {
         counts.push("SELECT 0, 0, 0::pg_catalog.int8 WHERE false".to_owned());
     }
     counts.append(&mut missed);
-    for (at, rule) in rules
+    for (index, rule) in rules
         .iter()
         .enumerate()
-        .filter(|(at, r)| !r.referrers.is_empty() && layout.applies(*at))
+        .filter(|(index, r)| !r.referrers.is_empty() && layout.applies(*index))
     {
-        let (found, unshared) = (writer.matching_with_shared(at, rule), writer.unshared(rule));
+        let (selection, unshared) = (builder.select_rows_with_shared(index, rule), builder.unshared_conditions(rule));
         counts.push(format!(
             "SELECT {}, {}, pg_catalog.count(*) FROM {} AS t, {} WHERE {}{} AND NOT ({}) GROUP BY 2",
-            rules.len() + at,
-            found.person,
-            table(rule),
-            found.from,
-            found.all(),
-            is_left(rule),
+            rules.len() + index,
+            selection.position,
+            qualified_table(rule),
+            selection.from,
+            selection.where_clause(),
+            not_cleared_clause(rule),
             unshared.join(" AND ")
         ));
     }
-    writer.finish(&counts.join(" UNION ALL "))
+    builder.finish(&counts.join(" UNION ALL "))
 }
 
 /// Adds the CTEs for several rules of one table, of which some clear columns or use joins. Returns
@@ -414,100 +414,100 @@ pub fn erase(rules: &[Rule], layout: &Layout<'_>, backwards: bool) -> String {
 /// deleted if any rule deletes it, and otherwise every column that any matching rule clears is
 /// cleared. A row that was updated concurrently (its `xmin`, selected as `x`, differs) is left for
 /// the next attempt, and is counted in `missed` if a join found it.
-fn erase_together<'r>(
-    writer: &mut Writer<'r>,
-    places: &[usize],
+fn merge_table_rules<'r>(
+    builder: &mut StatementBuilder<'r>,
+    rule_indexes: &[usize],
     missed: &mut Vec<String>,
 ) -> String {
-    let all = writer.rules;
-    let rules: Vec<(usize, &'r Rule)> = places
+    let all_rules = builder.rules;
+    let rules: Vec<(usize, &'r ResolvedRule)> = rule_indexes
         .iter()
-        .filter_map(|at| Some((*at, all.get(*at)?)))
+        .filter_map(|index| Some((*index, all_rules.get(*index)?)))
         .collect();
-    let Some((first, one)) = rules.first().copied() else {
+    let Some((first, first_rule)) = rules.first().copied() else {
         return String::new();
     };
-    let table = table(one);
-    let (mut found, mut by_rule) = (Vec::new(), String::new());
-    for (at, rule) in &rules {
-        let m = writer.matching(*at, rule);
-        found.push(format!(
-            "SELECT {at} AS r, {} AS n, t.tableoid AS o, t.ctid AS c, t.xmin::pg_catalog.text AS x FROM {table} AS t, {} \
+    let table = qualified_table(first_rule);
+    let (mut selects, mut rule_flags) = (Vec::new(), String::new());
+    for (index, rule) in &rules {
+        let matched = builder.select_rows(*index, rule);
+        selects.push(format!(
+            "SELECT {index} AS r, {} AS n, t.tableoid AS o, t.ctid AS c, t.xmin::pg_catalog.text AS x FROM {table} AS t, {} \
              WHERE {}{}",
-            m.person,
-            m.from,
-            m.all(),
-            is_left(rule)
+            matched.position,
+            matched.from,
+            matched.where_clause(),
+            not_cleared_clause(rule)
         ));
-        let _ = write!(by_rule, ", pg_catalog.bool_or(r {IS} {at}) AS r{at}");
+        let _ = write!(rule_flags, ", pg_catalog.bool_or(r {EQ} {index}) AS r{index}");
     }
-    let (m, h) = (format!("m{first}"), format!("h{first}"));
-    writer
-        .parts
-        .push(format!("{m} AS ({})", found.join(" UNION ")));
-    writer.parts.push(format!(
-        "{h} AS (SELECT o, c, x{by_rule} FROM {m} GROUP BY o, c, x)"
+    let (matched, flags_cte) = (format!("m{first}"), format!("h{first}"));
+    builder
+        .ctes
+        .push(format!("{matched} AS ({})", selects.join(" UNION ")));
+    builder.ctes.push(format!(
+        "{flags_cte} AS (SELECT o, c, x{rule_flags} FROM {matched} GROUP BY o, c, x)"
     ));
-    let any = |which: &[usize]| {
-        let all: Vec<String> = which.iter().map(|at| format!("h.r{at}")).collect();
-        format!("({})", all.join(" OR "))
+    let any_rule = |indexes: &[usize]| {
+        let all_rules: Vec<String> = indexes.iter().map(|index| format!("h.r{index}")).collect();
+        format!("({})", all_rules.join(" OR "))
     };
-    let same =
-        format!("t.ctid {IS} h.c AND t.tableoid {IS} h.o AND t.xmin::pg_catalog.text {IS} h.x");
+    let same_row =
+        format!("t.ctid {EQ} h.c AND t.tableoid {EQ} h.o AND t.xmin::pg_catalog.text {EQ} h.x");
     let deleting: Vec<usize> = rules
         .iter()
-        .filter(|(_, r)| r.clears.is_empty())
-        .map(|(at, _)| *at)
+        .filter(|(_, r)| r.cleared_columns.is_empty())
+        .map(|(index, _)| *index)
         .collect();
     let mut changed = Vec::new();
-    let mut kept = String::new();
+    let mut not_deleted = String::new();
     if !deleting.is_empty() {
-        let goes = any(&deleting);
-        writer.parts.push(format!(
-            "d{first} AS (DELETE FROM {table} AS t USING {h} AS h WHERE {same} AND {goes} RETURNING h.o, h.c)"
+        let is_deleted = any_rule(&deleting);
+        builder.ctes.push(format!(
+            "d{first} AS (DELETE FROM {table} AS t USING {flags_cte} AS h WHERE {same_row} AND {is_deleted} RETURNING h.o, h.c)"
         ));
         changed.push(format!("SELECT o, c FROM d{first}"));
-        kept = format!(" AND NOT {goes}");
+        not_deleted = format!(" AND NOT {is_deleted}");
     }
     // All rules of a table write the same value to a column.
-    let mut clears: Vec<(&Clear, Vec<usize>)> = Vec::new();
-    for (at, rule) in &rules {
-        for clear in &rule.clears {
+    let mut clears: Vec<(&ClearedColumn, Vec<usize>)> = Vec::new();
+    for (index, rule) in &rules {
+        for clear in &rule.cleared_columns {
             match clears.iter_mut().find(|(c, _)| c.column == clear.column) {
-                Some((_, by)) => by.push(*at),
-                None => clears.push((clear, vec![*at])),
+                Some((_, clearing_rules)) => clearing_rules.push(*index),
+                None => clears.push((clear, vec![*index])),
             }
         }
     }
     let set: Vec<String> = clears
         .iter()
-        .map(|(clear, by)| {
-            let (column, value) = (quote(&clear.column), clear.new_value());
+        .map(|(clear, clearing_rules)| {
+            let (column, value) = (quote_ident(&clear.column), clear.value_sql());
             format!(
                 "{column} = CASE WHEN {} THEN {value} ELSE t.{column} END",
-                any(by)
+                any_rule(clearing_rules)
             )
         })
         .collect();
     if !set.is_empty() {
-        writer.parts.push(format!(
-            "u{first} AS (UPDATE {table} AS t SET {} FROM {h} AS h WHERE {same}{kept} RETURNING h.o, h.c)",
+        builder.ctes.push(format!(
+            "u{first} AS (UPDATE {table} AS t SET {} FROM {flags_cte} AS h WHERE {same_row}{not_deleted} RETURNING h.o, h.c)",
             set.join(", ")
         ));
         changed.push(format!("SELECT o, c FROM u{first}"));
     }
     let changed = changed.join(" UNION ALL ");
-    let following = rules.iter().filter(|(_, r)| !r.follows.is_empty());
-    let following: Vec<usize> = following.map(|(at, _)| *at).collect();
-    if !following.is_empty() {
+    let joining_rules = rules.iter().filter(|(_, r)| !r.joins.is_empty());
+    let joining_rules: Vec<usize> = joining_rules.map(|(index, _)| *index).collect();
+    if !joining_rules.is_empty() {
         missed.push(format!(
-            "SELECT {first}, {MISSED}, pg_catalog.count(*) FROM {h} AS h WHERE {} AND NOT EXISTS \
-             (SELECT FROM ({changed}) AS w WHERE w.o {IS} h.o AND w.c {IS} h.c)",
-            any(&following)
+            "SELECT {first}, {MISSED_ROWS}, pg_catalog.count(*) FROM {flags_cte} AS h WHERE {} AND NOT EXISTS \
+             (SELECT FROM ({changed}) AS w WHERE w.o {EQ} h.o AND w.c {EQ} h.c)",
+            any_rule(&joining_rules)
         ));
     }
     format!(
-        "SELECT m.r, m.n, pg_catalog.count(*) FROM {m} AS m JOIN ({changed}) AS w ON w.o {IS} m.o AND w.c {IS} m.c \
+        "SELECT m.r, m.n, pg_catalog.count(*) FROM {matched} AS m JOIN ({changed}) AS w ON w.o {EQ} m.o AND w.c {EQ} m.c \
          GROUP BY m.r, m.n"
     )
 }
@@ -515,28 +515,28 @@ fn erase_together<'r>(
 /// Returns the statement that probes by all rules of the layout. It selects the batch positions of
 /// the subjects whose data remains, possibly with duplicates.
 #[must_use]
-pub fn probe(rules: &[Rule], layout: &Layout<'_>) -> String {
-    let mut writer = Writer::new(rules, layout);
+pub fn probe_sql(rules: &[ResolvedRule], layout: &ParameterLayout<'_>) -> String {
+    let mut builder = StatementBuilder::new(rules, layout);
     let mut selects = Vec::with_capacity(rules.len());
-    for (at, rule) in rules.iter().enumerate() {
-        if !layout.applies(at) {
+    for (index, rule) in rules.iter().enumerate() {
+        if !layout.applies(index) {
             continue;
         }
-        let found = writer.matching(at, rule);
-        let mut joined = found.joined.join(" AND ");
-        if !joined.is_empty() {
-            joined.push_str(" AND ");
+        let selection = builder.select_rows(index, rule);
+        let mut join_conditions = selection.join_conditions.join(" AND ");
+        if !join_conditions.is_empty() {
+            join_conditions.push_str(" AND ");
         }
         selects.push(format!(
-            "SELECT {} FROM {} WHERE {joined}EXISTS (SELECT FROM {} AS t WHERE {}{})",
-            found.person,
-            found.from,
-            table(rule),
-            found.rows.join(" AND "),
-            is_left(rule)
+            "SELECT {} FROM {} WHERE {join_conditions}EXISTS (SELECT FROM {} AS t WHERE {}{})",
+            selection.position,
+            selection.from,
+            qualified_table(rule),
+            selection.row_conditions.join(" AND "),
+            not_cleared_clause(rule)
         ));
     }
-    writer.finish(&selects.join(" UNION ALL "))
+    builder.finish(&selects.join(" UNION ALL "))
 }
 
 #[cfg(test)]

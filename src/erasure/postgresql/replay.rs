@@ -5,10 +5,10 @@
 
 use tokio_postgres::types::Type;
 
-use super::catalogue::{self, Catalogue, Key, split_tables};
+use super::catalogue::{self, Catalog, KeyConstraint, split_tables};
 use super::connection::Parameter;
-use super::fault::Fault;
-use super::{PostgreSql, following};
+use super::fault::ConnectorError;
+use super::{PostgreSqlConnector, following};
 use crate::joins;
 use domicile_api::rights_targets::TableErasure;
 use domicile_ledger::failure::TargetError;
@@ -22,7 +22,7 @@ pub struct ReplayableRules {
     pub skipped: Vec<(String, String)>,
 }
 
-impl PostgreSql {
+impl PostgreSqlConnector {
     /// Returns the rules that are safe to replay: all except those that contradict the database's
     /// keys, and those that depend on such a rule.
     ///
@@ -30,20 +30,20 @@ impl PostgreSql {
     /// and fail when they run.
     pub async fn replayable_rules(&self) -> Result<ReplayableRules, TargetError> {
         let connection = self.connect("domicile-restore").await?;
-        let doing = "read the definitions of the restored tables";
+        let action = "read the definitions of the restored tables";
         let (schemas, tables) = split_tables(&self.rules);
         let names: [Parameter<'_>; 2] = [(&schemas, Type::TEXT_ARRAY), (&tables, Type::TEXT_ARRAY)];
         let read = async {
             let tables = self
-                .asked(connection.rows(catalogue::TABLES, &names), doing)
+                .await_query(connection.query(catalogue::TABLES_SQL, &names), action)
                 .await?;
-            let tables = Catalogue::from_rows(&tables, &[]).map_err(|e| Fault::of(&e, doing))?;
-            Ok::<_, Fault>((
+            let tables = Catalog::from_rows(&tables, &[]).map_err(|e| ConnectorError::from_postgres(&e, action))?;
+            Ok::<_, ConnectorError>((
                 tables.tables,
                 self.descendant_keys(&connection, &self.rules).await?,
             ))
         };
-        let (tables, keys) = read.await.map_err(|fault| fault.failure)?;
+        let (tables, keys) = read.await.map_err(|error| error.failure)?;
         let oids = (0..self.rules.len()).map(|index| tables.get(&index).map_or(0, |t| t.oid));
         Ok(without_contradictions(
             self.rules.clone(),
@@ -56,28 +56,28 @@ impl PostgreSql {
 fn without_contradictions(
     mut rules: Vec<TableErasure>,
     mut oids: Vec<u32>,
-    keys: &[Key],
+    keys: &[KeyConstraint],
 ) -> ReplayableRules {
     let mut skipped = Vec::new();
     loop {
-        let graph = following::graph(&rules, oids.iter().copied(), keys);
+        let graph = following::build_graph(&rules, oids.iter().copied(), keys);
         let Err(mut error) = joins::resolve(&graph) else {
             break;
         };
-        if error.contradicting.is_empty() && !skipped.is_empty() {
+        if error.contradicting_rules.is_empty() && !skipped.is_empty() {
             let is_orphaned =
-                |rule: &TableErasure| rule.joined_tables().any(|t| graph.table_named(t).is_none());
+                |rule: &TableErasure| rule.joined_tables().any(|t| graph.table_by_name(t).is_none());
             error
-                .contradicting
+                .contradicting_rules
                 .extend(rules.iter().position(is_orphaned));
             error.message = "the rule depends on another rule that was skipped".to_owned();
         }
-        if error.contradicting.is_empty() {
+        if error.contradicting_rules.is_empty() {
             break;
         }
-        error.contradicting.sort_unstable();
-        error.contradicting.dedup();
-        for index in error.contradicting.into_iter().rev() {
+        error.contradicting_rules.sort_unstable();
+        error.contradicting_rules.dedup();
+        for index in error.contradicting_rules.into_iter().rev() {
             oids.remove(index);
             skipped.push((rules.remove(index).table, error.message.clone()));
         }

@@ -6,22 +6,22 @@
 
 use postgres_protocol::escape::escape_literal;
 
-use super::catalogue::{Catalogue, ColumnType, Table, in_statement, split};
-use super::clearing::{Clear, moving};
-use super::comparing::Comparing;
-use super::following::{Follow, Referrer, add_joins};
-use super::statements::quote;
-use super::values::Kind;
+use super::catalogue::{Catalog, CatalogColumn, CatalogTable, quote_table_name, split_table_name};
+use super::clearing::{ClearedColumn, relative_time_keyword};
+use super::comparing::ColumnComparison;
+use super::following::{TableJoin, ReferencingTable, add_joins};
+use super::statements::quote_ident;
+use super::values::MatchableType;
 use crate::enums::check_enum_label;
 use domicile_api::rights_targets::TableErasure;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// The length in bytes to which PostgreSQL truncates names.
-const LONGEST_NAME: usize = 63;
+const MAX_NAME_LEN: usize = 63;
 
 /// A table rule that has been resolved against the catalog.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Rule {
+pub struct ResolvedRule {
     /// The table's name, as written in the workflow.
     pub name: String,
     pub schema: String,
@@ -31,49 +31,49 @@ pub struct Rule {
     pub oid: u32,
     /// Whether the table is a materialized view. A view is probed like a table, but its rows
     /// disappear only when it is refreshed.
-    pub is_view: bool,
+    pub is_materialized_view: bool,
     /// The columns of the rule's `where`. All must match.
-    pub columns: Vec<Column>,
+    pub columns: Vec<MatchColumn>,
     /// The rule's `only` filters. All must match.
-    pub only: Vec<Only>,
+    pub filters: Vec<ColumnFilter>,
     /// A row matches only if every join leads to a row of the data subject.
-    pub follows: Vec<Follow>,
+    pub joins: Vec<TableJoin>,
     /// The columns of foreign keys that must be NULL.
-    pub unset_keys: Vec<Vec<String>>,
+    pub null_keys: Vec<Vec<String>>,
     /// A row is skipped while another data subject's row refers to it by one of these keys.
-    pub referrers: Vec<Referrer>,
+    pub referrers: Vec<ReferencingTable>,
     /// Whether the rows belong to other data subjects, and the rule only removes a reference from
     /// them.
     pub clears_reference: bool,
     /// The columns to clear. If empty, the rule deletes the rows.
-    pub clears: Vec<Clear>,
+    pub cleared_columns: Vec<ClearedColumn>,
 }
 
 /// A column that a rule compares with an identifier.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Column {
+pub struct MatchColumn {
     pub name: String,
     /// The name of the identifier that the column must match.
     pub identifier: String,
-    pub comparing: Comparing,
+    pub comparison: ColumnComparison,
 }
 
 /// An `only` filter: a constant value that a column must have.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Only {
+pub struct ColumnFilter {
     pub column: String,
     /// The value, as a SQL literal.
     value: String,
     /// The equality operator. If unset, the column is compared as text.
-    equals: Option<String>,
+    operator: Option<String>,
 }
 
-impl Only {
+impl ColumnFilter {
     /// Returns the SQL condition for the table with the given alias.
     #[must_use]
-    pub fn condition(&self, row: &str) -> String {
-        let column = format!("{row}.{}", quote(&self.column));
-        match &self.equals {
+    pub fn condition(&self, alias: &str) -> String {
+        let column = format!("{alias}.{}", quote_ident(&self.column));
+        match &self.operator {
             Some(equals) => format!("{column} {equals} {}", self.value),
             None => format!(
                 "{column}::pg_catalog.text OPERATOR(pg_catalog.=) {}",
@@ -85,32 +85,32 @@ impl Only {
 
 /// Resolves a target's rules, in workflow order. Fails if a table or column is missing, cannot be
 /// erased from, or is not fully visible to the worker's role.
-pub fn understand(rules: &[TableErasure], seen: &Catalogue) -> Result<Vec<Rule>, TargetError> {
-    let mut understood = Vec::with_capacity(rules.len());
-    for (place, rule) in rules.iter().enumerate() {
-        let table = seen
+pub fn resolve_rules(rules: &[TableErasure], catalog: &Catalog) -> Result<Vec<ResolvedRule>, TargetError> {
+    let mut resolved = Vec::with_capacity(rules.len());
+    for (index, rule) in rules.iter().enumerate() {
+        let table = catalog
             .tables
-            .get(&place)
-            .ok_or_else(|| missing(&rule.table))?;
-        understood.push(understand_one(rule, table)?);
+            .get(&index)
+            .ok_or_else(|| missing_table_error(&rule.table))?;
+        resolved.push(resolve_rule(rule, table)?);
     }
-    add_joins(rules, &mut understood, seen)?;
-    refuse_quarrels(&understood)?;
-    Ok(understood)
+    add_joins(rules, &mut resolved, catalog)?;
+    reject_conflicting_replacements(&resolved)?;
+    Ok(resolved)
 }
 
 /// Rejects rules that write different values to the same column. Each rule would mistake the
 /// other's value for personal data.
-fn refuse_quarrels(rules: &[Rule]) -> Result<(), TargetError> {
-    for (at, rule) in rules.iter().enumerate() {
-        let others = rules.iter().skip(at + 1).filter(|r| r.oid == rule.oid);
-        let theirs: Vec<&Clear> = others.flat_map(|r| &r.clears).collect();
-        for clear in &rule.clears {
-            if theirs
+fn reject_conflicting_replacements(rules: &[ResolvedRule]) -> Result<(), TargetError> {
+    for (index, rule) in rules.iter().enumerate() {
+        let others = rules.iter().skip(index + 1).filter(|r| r.oid == rule.oid);
+        let other_cleared: Vec<&ClearedColumn> = others.flat_map(|r| &r.cleared_columns).collect();
+        for clear in &rule.cleared_columns {
+            if other_cleared
                 .iter()
                 .any(|c| c.column == clear.column && *c != clear)
             {
-                return Err(refused(format!(
+                return Err(refused_error(format!(
                     "the rules for {} write different values to column {}: use the same clearWith value in each rule",
                     rule.name, clear.column
                 )));
@@ -121,13 +121,13 @@ fn refuse_quarrels(rules: &[Rule]) -> Result<(), TargetError> {
 }
 
 /// Returns an error that an administrator must resolve.
-pub fn refused(words: String) -> TargetError {
-    TargetError::new(FailureReason::Refused, words)
+pub fn refused_error(message: String) -> TargetError {
+    TargetError::new(FailureReason::Refused, message)
 }
 
 /// Returns the error for a table that does not exist.
-pub fn missing(table: &str) -> TargetError {
-    let (schema, name) = split(table);
+pub fn missing_table_error(table: &str) -> TargetError {
+    let (schema, name) = split_table_name(table);
     TargetError::new(
         FailureReason::Missing,
         format!(
@@ -139,53 +139,53 @@ pub fn missing(table: &str) -> TargetError {
 
 /// Checks that the rule can find and erase rows of the table, and that a probe can verify the
 /// erasure.
-fn check_table(rule: &TableErasure, table: &Table) -> Result<(), TargetError> {
+fn check_table(rule: &TableErasure, table: &CatalogTable) -> Result<(), TargetError> {
     let name = &rule.table;
-    let (schema, short) = split(name);
-    if schema.len() > LONGEST_NAME || short.len() > LONGEST_NAME {
+    let (schema, table_name) = split_table_name(name);
+    if schema.len() > MAX_NAME_LEN || table_name.len() > MAX_NAME_LEN {
         // The catalog lookup truncated the name, and so may have found a different table.
-        return Err(missing(name));
+        return Err(missing_table_error(name));
     }
-    match table.kind.as_str() {
+    match table.relkind.as_str() {
         "r" | "p" => {}
         "m" if rule.clear_columns.is_empty() => {}
         "m" => {
-            return Err(refused(format!(
+            return Err(refused_error(format!(
                 "{name} is a materialized view, whose columns cannot be cleared: remove clearColumns from its rule, and clear the \
                  columns in its base tables"
             )));
         }
         "v" => {
-            return Err(refused(format!(
+            return Err(refused_error(format!(
                 "{name} is a view, which may hide rows: add rules for its base tables instead"
             )));
         }
         "f" => {
-            return Err(refused(format!(
+            return Err(refused_error(format!(
                 "{name} is a foreign table: add the remote server as a separate target"
             )));
         }
-        _ => return Err(refused(format!("{name} is not a table"))),
+        _ => return Err(refused_error(format!("{name} is not a table"))),
     }
-    if table.hides {
-        return Err(refused(format!(
+    if table.row_security_active {
+        return Err(refused_error(format!(
             "row-level security on {name} may hide rows from the worker's role, so an erasure cannot be verified: the role needs \
              BYPASSRLS. A PrivacyDataStore sets this attribute automatically within a minute. In any other database, run ALTER ROLE … \
              BYPASSRLS"
         )));
     }
-    if !table.usable {
-        return Err(refused(format!(
+    if !table.has_schema_usage {
+        return Err(refused_error(format!(
             "the worker's role cannot use schema {schema}: GRANT USAGE ON SCHEMA to the role"
         )));
     }
     if !rule.selects_rows() {
-        return Err(refused(format!(
+        return Err(refused_error(format!(
             "the rule for {name} has no column to match on, so every row would match"
         )));
     }
-    if rule.clear_columns.is_empty() && !table.may_delete && table.kind != "m" {
-        return Err(refused(format!(
+    if rule.clear_columns.is_empty() && !table.may_delete && table.relkind != "m" {
+        return Err(refused_error(format!(
             "the worker's role cannot delete from {name}: GRANT DELETE on the table to the role"
         )));
     }
@@ -194,8 +194,8 @@ fn check_table(rule: &TableErasure, table: &Table) -> Result<(), TargetError> {
 
 /// Returns a column's definition. Fails if the column does not exist or the worker's role cannot
 /// read it.
-pub fn readable<'t>(name: &str, table: &'t Table, column: &str) -> Result<&'t ColumnType, TargetError> {
-    let facts = table.columns.get(column).ok_or_else(|| {
+pub fn readable_column<'t>(name: &str, table: &'t CatalogTable, column: &str) -> Result<&'t CatalogColumn, TargetError> {
+    let definition = table.columns.get(column).ok_or_else(|| {
         TargetError::new(
             FailureReason::Missing,
             format!(
@@ -203,161 +203,161 @@ pub fn readable<'t>(name: &str, table: &'t Table, column: &str) -> Result<&'t Co
             ),
         )
     })?;
-    if facts.may_select {
-        return Ok(facts);
+    if definition.may_select {
+        return Ok(definition);
     }
-    Err(refused(format!(
+    Err(refused_error(format!(
         "the worker's role cannot read {name}.{column}, so an erasure cannot be verified: GRANT SELECT on the column to the role"
     )))
 }
 
 /// Rejects a text column whose collation version has changed, because an index that was built in
 /// the old sort order can miss rows.
-fn refuse_resorted(name: &str, column: &str, facts: &ColumnType) -> Result<(), TargetError> {
-    let is_text = Kind::of(&facts.type_schema, &facts.type_name).is_some_and(|kind| kind.is_text());
-    if !is_text || !facts.resorted {
+fn check_collation_version(name: &str, column: &str, definition: &CatalogColumn) -> Result<(), TargetError> {
+    let is_text = MatchableType::from_type_name(&definition.type_schema, &definition.type_name).is_some_and(|column_type| column_type.is_text());
+    if !is_text || !definition.collation_changed {
         return Ok(());
     }
-    let noted = match &facts.collation {
+    let refresh_sql = match &definition.collation {
         Some(collation) => format!("ALTER COLLATION {collation} REFRESH VERSION"),
         None => "ALTER DATABASE … REFRESH COLLATION VERSION".to_owned(),
     };
-    Err(refused(format!(
+    Err(refused_error(format!(
         "the collation version has changed since the indexes of {name} were built, so lookups by {column} may miss rows: run REINDEX \
-         TABLE {}, reindex every other table that uses this collation, and then run {noted}",
-        in_statement(name)
+         TABLE {}, reindex every other table that uses this collation, and then run {refresh_sql}",
+        quote_table_name(name)
     )))
 }
 
-fn understand_one(rule: &TableErasure, table: &Table) -> Result<Rule, TargetError> {
+fn resolve_rule(rule: &TableErasure, table: &CatalogTable) -> Result<ResolvedRule, TargetError> {
     check_table(rule, table)?;
     let name = &rule.table;
-    let (schema, short) = split(name);
+    let (schema, table_name) = split_table_name(name);
     let mut columns = Vec::with_capacity(rule.columns.len());
     for (column, identifier) in &rule.columns {
-        let facts = readable(name, table, column)?;
-        let kind = Kind::of(&facts.type_schema, &facts.type_name).ok_or_else(|| {
-            refused(format!(
+        let definition = readable_column(name, table, column)?;
+        let column_type = MatchableType::from_type_name(&definition.type_schema, &definition.type_name).ok_or_else(|| {
+            refused_error(format!(
                 "{name}.{column} is of type {}, which cannot be compared with an identifier. The supported types are smallint, integer, \
                  bigint, numeric, uuid, text, varchar, char and citext",
-                facts.type_name
+                definition.type_name
             ))
         })?;
-        refuse_resorted(name, column, facts)?;
-        let comparison = rule.compare.iter().find(|c| c.column == *column);
-        let comparing = Comparing::new(kind, comparison, facts.collation.clone());
-        columns.push(Column {
+        check_collation_version(name, column, definition)?;
+        let configured = rule.compare.iter().find(|c| c.column == *column);
+        let comparison = ColumnComparison::new(column_type, configured, definition.collation.clone());
+        columns.push(MatchColumn {
             name: column.clone(),
             identifier: identifier.clone(),
-            comparing: comparing.ok_or_else(|| {
-                refused(format!(
+            comparison: comparison.ok_or_else(|| {
+                refused_error(format!(
                     "{name}.{column} is of type {}, whose values are already compared regardless of formatting: remove the column from \
                      `compare`",
-                    facts.type_name
+                    definition.type_name
                 ))
             })?,
         });
     }
-    let only = rule.only.iter().map(|(column, value)| {
-        let facts = readable(name, table, column)?;
-        refuse_resorted(name, column, facts)?;
-        only(facts, column, value).ok_or_else(|| {
-            refused(format!(
+    let filters = rule.only.iter().map(|(column, value)| {
+        let definition = readable_column(name, table, column)?;
+        check_collation_version(name, column, definition)?;
+        resolve_filter(definition, column, value).ok_or_else(|| {
+            refused_error(format!(
                 "{name}.{column} is of type {}, and the value in the rule's `only` filter is not valid for that type: correct the value",
-                facts.type_name
+                definition.type_name
             ))
         })
     });
-    let clears: Result<Vec<Clear>, TargetError> = rule
+    let cleared_columns: Result<Vec<ClearedColumn>, TargetError> = rule
         .clear_columns
         .iter()
-        .map(|column| clear(rule, table, column))
+        .map(|column| resolve_cleared_column(rule, table, column))
         .collect();
-    Ok(Rule {
+    Ok(ResolvedRule {
         name: name.clone(),
         schema,
-        table: short,
+        table: table_name,
         oid: table.oid,
-        is_view: table.kind == "m",
+        is_materialized_view: table.relkind == "m",
         columns,
-        only: only.collect::<Result<_, TargetError>>()?,
-        clears: clears?,
-        ..Rule::default()
+        filters: filters.collect::<Result<_, TargetError>>()?,
+        cleared_columns: cleared_columns?,
+        ..ResolvedRule::default()
     })
 }
 
 /// Builds the `only` filter for a column. Returns `None` if the value is not valid for the column's
 /// type.
-fn only(facts: &ColumnType, column: &str, value: &str) -> Option<Only> {
+fn resolve_filter(definition: &CatalogColumn, column: &str, value: &str) -> Option<ColumnFilter> {
     // Any other type, such as an enum, is compared by its text representation.
-    let kind = Kind::of(&facts.type_schema, &facts.type_name);
-    let (value, ty) = match &kind {
-        Some(Kind::Integer) => (Kind::Integer.written(value)?, "int8"),
-        Some(Kind::Numeric) => (Kind::Numeric.written(value)?, "numeric"),
-        Some(Kind::Uuid) => (Kind::Uuid.written(value)?, "uuid"),
-        Some(Kind::Padded) => (value.trim_end_matches(' ').to_owned(), "bpchar"),
-        Some(Kind::Text | Kind::CaseInsensitive(_)) | None => (value.to_owned(), "text"),
+    let column_type = MatchableType::from_type_name(&definition.type_schema, &definition.type_name);
+    let (value, ty) = match &column_type {
+        Some(MatchableType::Integer) => (MatchableType::Integer.canonicalize(value)?, "int8"),
+        Some(MatchableType::Numeric) => (MatchableType::Numeric.canonicalize(value)?, "numeric"),
+        Some(MatchableType::Uuid) => (MatchableType::Uuid.canonicalize(value)?, "uuid"),
+        Some(MatchableType::Bpchar) => (value.trim_end_matches(' ').to_owned(), "bpchar"),
+        Some(MatchableType::Text | MatchableType::Citext(_)) | None => (value.to_owned(), "text"),
     };
-    let own = kind.filter(|kind| !matches!(kind, Kind::CaseInsensitive(_)));
-    Some(Only {
+    let builtin_type = column_type.filter(|column_type| !matches!(column_type, MatchableType::Citext(_)));
+    Some(ColumnFilter {
         column: column.to_owned(),
         value: format!("{}::pg_catalog.{ty}", escape_literal(&value)),
-        equals: own.map(|kind| kind.equals()),
+        operator: builtin_type.map(|column_type| column_type.equality_operator()),
     })
 }
 
-fn clear(rule: &TableErasure, table: &Table, column: &str) -> Result<Clear, TargetError> {
+fn resolve_cleared_column(rule: &TableErasure, table: &CatalogTable, column: &str) -> Result<ClearedColumn, TargetError> {
     let name = &rule.table;
-    let facts = readable(name, table, column)?;
-    if !facts.may_update {
-        return Err(refused(format!(
+    let definition = readable_column(name, table, column)?;
+    if !definition.may_update {
+        return Err(refused_error(format!(
             "the worker's role cannot update {name}.{column}: GRANT UPDATE on the column to the role"
         )));
     }
-    if facts.generated {
-        return Err(refused(format!(
+    if definition.generated {
+        return Err(refused_error(format!(
             "{name}.{column} is a generated column and cannot be cleared: remove it from clearColumns, and clear the columns that it is \
              generated from"
         )));
     }
-    let Some(with) = rule.clear_with.get(column) else {
-        return if facts.not_null {
-            Err(refused(format!(
+    let Some(replacement) = rule.clear_with.get(column) else {
+        return if definition.not_null {
+            Err(refused_error(format!(
                 "{name}.{column} is NOT NULL and cannot be cleared: set a replacement value in clearWith, such as {{{column}: erased}}, \
                  or make the column nullable"
             )))
         } else {
-            Ok(Clear::null(column))
+            Ok(ClearedColumn::null(column))
         };
     };
-    if let Some(labels) = &facts.labels {
-        check_enum_label(name, column, with, labels)?;
-        return Ok(Clear::label(column, with));
+    if let Some(labels) = &definition.enum_labels {
+        check_enum_label(name, column, replacement, labels)?;
+        return Ok(ClearedColumn::enum_label(column, replacement));
     }
-    let kind = Kind::of(&facts.type_schema, &facts.type_name);
-    if kind.is_some_and(|kind| kind.is_text()) {
-        return Clear::text(column, with, facts.longest).map_err(|length| {
-            refused(format!(
+    let column_type = MatchableType::from_type_name(&definition.type_schema, &definition.type_name);
+    if column_type.is_some_and(|column_type| column_type.is_text()) {
+        return ClearedColumn::text(column, replacement, definition.max_length).map_err(|length| {
+            refused_error(format!(
                 "the clearWith value for {name}.{column} has {length} characters, but the column allows {}: use a shorter value \
                  ({{random}} expands to 16 characters)",
-                facts.longest.unwrap_or_default()
+                definition.max_length.unwrap_or_default()
             ))
         });
     }
-    if let Some(word) = moving(with, &facts.type_name) {
-        return Err(refused(format!(
-            "clearWith writes {word} into {name}.{column}. That value changes over time, so the erasure cannot be verified: use a fixed \
+    if let Some(keyword) = relative_time_keyword(replacement, &definition.type_name) {
+        return Err(refused_error(format!(
+            "clearWith writes {keyword} into {name}.{column}. That value changes over time, so the erasure cannot be verified: use a fixed \
              value, such as 1970-01-01"
         )));
     }
-    let known = (facts.type_schema == "pg_catalog")
-        .then(|| Clear::value(column, with, &facts.type_name))
+    let literal = (definition.type_schema == "pg_catalog")
+        .then(|| ClearedColumn::literal(column, replacement, &definition.type_name))
         .flatten();
-    known.ok_or_else(|| {
-        refused(format!(
+    literal.ok_or_else(|| {
+        refused_error(format!(
             "the clearWith value is not supported for {name}.{column}, which is of type {}: {{random}} requires a text column, and \
              constants are supported for text, numeric, date, time, boolean, enum, uuid and jsonb columns",
-            facts.type_name
+            definition.type_name
         ))
     })
 }

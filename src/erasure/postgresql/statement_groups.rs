@@ -7,8 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use super::catalogue::{Key, split};
-use super::rules::Rule;
+use super::catalogue::{KeyConstraint, split_table_name};
+use super::rules::ResolvedRule;
 use domicile_api::rights_targets::TableErasure;
 
 /// A target declares at most this many rules, so only expanded ones are split.
@@ -16,7 +16,7 @@ const MAX_RULES_PER_STATEMENT: usize = 64;
 
 /// Returns the rule indexes of each statement, in execution order. `listed` and `rules` correspond
 /// by index.
-pub fn statement_groups(listed: &[TableErasure], rules: &[Rule], keys: &[Key]) -> Vec<Vec<usize>> {
+pub fn statement_groups(listed: &[TableErasure], rules: &[ResolvedRule], keys: &[KeyConstraint]) -> Vec<Vec<usize>> {
     if rules.len() <= MAX_RULES_PER_STATEMENT {
         return vec![(0..rules.len()).collect()];
     }
@@ -44,7 +44,7 @@ pub fn statement_groups(listed: &[TableErasure], rules: &[Rule], keys: &[Key]) -
 }
 
 /// Returns the schemas on which a listed table of another schema depends.
-fn shared_schemas(listed: &[TableErasure], rules: &[Rule], keys: &[Key]) -> BTreeSet<String> {
+fn shared_schemas(listed: &[TableErasure], rules: &[ResolvedRule], keys: &[KeyConstraint]) -> BTreeSet<String> {
     let schemas: HashMap<u32, &String> =
         rules.iter().map(|rule| (rule.oid, &rule.schema)).collect();
     let by_key = keys.iter().filter_map(|key| {
@@ -54,8 +54,8 @@ fn shared_schemas(listed: &[TableErasure], rules: &[Rule], keys: &[Key]) -> BTre
     let by_rule = listed.iter().zip(rules).flat_map(|(listed, rule)| {
         listed
             .joined_tables()
-            .map(|source| (&rule.schema, split(source).0))
+            .map(|source| (&rule.schema, split_table_name(source).0))
     });
-    let across = by_key.chain(by_rule).filter(|(from, to)| *from != to);
-    across.map(|(_, to)| to).collect()
+    let cross_schema = by_key.chain(by_rule).filter(|(from, to)| *from != to);
+    cross_schema.map(|(_, to)| to).collect()
 }

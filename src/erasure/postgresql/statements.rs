@@ -7,7 +7,7 @@
 
 /// Quotes a SQL identifier, so that it is taken literally and case-sensitively.
 #[must_use]
-pub fn quote(name: &str) -> String {
+pub fn quote_ident(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
@@ -20,12 +20,12 @@ pub fn quote(name: &str) -> String {
 /// - `random_page_cost` is set for SSDs. With the default, a batch of 256 subjects would scan the
 ///   whole table despite an index.
 #[must_use]
-pub fn begin(lock: u128, statement: u128) -> String {
+pub fn begin_erasure_sql(lock_timeout_ms: u128, statement_timeout_ms: u128) -> String {
     format!(
         "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; \
          SET LOCAL synchronous_commit = remote_apply; SET LOCAL row_security = off; \
-         SET LOCAL lock_timeout = {lock}; SET LOCAL statement_timeout = {statement}; \
-         SET LOCAL idle_in_transaction_session_timeout = {statement}; \
+         SET LOCAL lock_timeout = {lock_timeout_ms}; SET LOCAL statement_timeout = {statement_timeout_ms}; \
+         SET LOCAL idle_in_transaction_session_timeout = {statement_timeout_ms}; \
          SET LOCAL log_parameter_max_length_on_error = 0; SET LOCAL client_min_messages = warning; \
          SET LOCAL jit = off; SET LOCAL random_page_cost = 1.1"
     )
@@ -33,15 +33,15 @@ pub fn begin(lock: u128, statement: u128) -> String {
 
 /// Serializes the erasures of targets with `referencedBy` rules. Two transactions that each erase one of the last two data
 /// subjects of a shared row would otherwise both keep it. A row lock would need the UPDATE privilege.
-pub const LOCK_SHARED_ROWS: &str = "SELECT pg_catalog.pg_advisory_xact_lock(1685024105, 1)";
+pub const LOCK_SHARED_ROWS_SQL: &str = "SELECT pg_catalog.pg_advisory_xact_lock(1685024105, 1)";
 
 /// Returns the SQL that starts a read-only transaction for a probe or a coverage scan.
 #[must_use]
-pub fn begin_reading(lock: u128, statement: u128) -> String {
+pub fn begin_read_only_sql(lock_timeout_ms: u128, statement_timeout_ms: u128) -> String {
     format!(
         "BEGIN ISOLATION LEVEL READ COMMITTED READ ONLY; SET LOCAL row_security = off; \
-         SET LOCAL lock_timeout = {lock}; SET LOCAL statement_timeout = {statement}; \
-         SET LOCAL idle_in_transaction_session_timeout = {statement}; \
+         SET LOCAL lock_timeout = {lock_timeout_ms}; SET LOCAL statement_timeout = {statement_timeout_ms}; \
+         SET LOCAL idle_in_transaction_session_timeout = {statement_timeout_ms}; \
          SET LOCAL log_parameter_max_length_on_error = 0; SET LOCAL jit = off; SET LOCAL random_page_cost = 1.1"
     )
 }
@@ -52,11 +52,11 @@ pub fn begin_reading(lock: u128, statement: u128) -> String {
 /// chunks of a row stay together. Regardless of the database's settings, times are formatted as ISO
 /// 8601 in UTC, and floating-point numbers keep all digits.
 #[must_use]
-pub fn begin_export(lock: u128, statement: u128) -> String {
+pub fn begin_export_sql(lock_timeout_ms: u128, statement_timeout_ms: u128) -> String {
     format!(
         "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL row_security = off; \
-         SET LOCAL lock_timeout = {lock}; SET LOCAL statement_timeout = {statement}; \
-         SET LOCAL idle_in_transaction_session_timeout = {statement}; \
+         SET LOCAL lock_timeout = {lock_timeout_ms}; SET LOCAL statement_timeout = {statement_timeout_ms}; \
+         SET LOCAL idle_in_transaction_session_timeout = {statement_timeout_ms}; \
          SET LOCAL log_parameter_max_length_on_error = 0; SET LOCAL jit = off; \
          SET LOCAL max_parallel_workers_per_gather = 0; SET LOCAL extra_float_digits = 1; SET LOCAL TimeZone = 'UTC'; \
          SET LOCAL DateStyle = 'ISO'; SET LOCAL bytea_output = 'hex'"
@@ -66,7 +66,7 @@ pub fn begin_export(lock: u128, statement: u128) -> String {
 /// Commits an erasure with `statement_timeout` disabled. If that timeout fired during the wait for
 /// synchronous replication, the commit would return as if the standbys had confirmed it. The client
 /// enforces the timeout instead.
-pub const COMMIT: &str = "SET LOCAL statement_timeout = 0; COMMIT";
+pub const COMMIT_ERASURE_SQL: &str = "SET LOCAL statement_timeout = 0; COMMIT";
 
 /// The initial query of an erasure. Returns the transaction ID, and the public key for journal
 /// entries if the store has backups.
@@ -74,28 +74,28 @@ pub const COMMIT: &str = "SET LOCAL statement_timeout = 0; COMMIT";
 /// It also writes a WAL record, so that the commit waits for the standbys even if no row is
 /// changed. The rows may have been erased by an earlier commit whose replication was never
 /// confirmed.
-pub const MARK: &str = "SELECT pg_catalog.pg_current_xact_id()::pg_catalog.text, \
+pub const FORCE_WAL_WRITE_SQL: &str = "SELECT pg_catalog.pg_current_xact_id()::pg_catalog.text, \
      pg_catalog.current_setting('domicile.sealed_for', true) FROM pg_catalog.pg_logical_emit_message(true, 'domicile', '')";
 
 /// Inserts an erasure journal entry, from which the restore of an older backup replays the erasure.
-pub const NOTE: &str = "INSERT INTO domicile.erased (id, sealed) VALUES ($1, $2)";
+pub const INSERT_JOURNAL_ENTRY_SQL: &str = "INSERT INTO domicile.erased (id, sealed) VALUES ($1, $2)";
 
 /// Selects those of the given journal entries that are not yet archived. Selects none if the store
 /// has no backups or they are suspended.
-pub const UNNOTED: &str = "SELECT e.id FROM domicile.erased AS e \
+pub const UNARCHIVED_ENTRIES_SQL: &str = "SELECT e.id FROM domicile.erased AS e \
      WHERE e.id OPERATOR(pg_catalog.=) ANY ($1) AND e.object IS NULL \
      AND pg_catalog.current_setting('domicile.sealed_for', true) OPERATOR(pg_catalog.<>) '' \
      AND COALESCE(pg_catalog.current_setting('domicile.backups_rest', true), '') OPERATOR(pg_catalog.=) ''";
 
 /// The initial query of a read-only transaction, which does nothing.
-pub const NO_MARK: &str = "SELECT ''::pg_catalog.text";
+pub const NO_OP_SQL: &str = "SELECT ''::pg_catalog.text";
 
 /// The initial query of an export. Returns whether the server is a standby.
-pub const IS_STANDBY: &str = "SELECT pg_catalog.pg_is_in_recovery()::pg_catalog.text";
+pub const IS_STANDBY_SQL: &str = "SELECT pg_catalog.pg_is_in_recovery()::pg_catalog.text";
 
 /// Selects whether a transaction has committed, the WAL flush LSN, the system identifier and the
 /// current time.
-pub const COMMITTED: &str = "SELECT pg_catalog.pg_xact_status($1::pg_catalog.text::pg_catalog.xid8) = 'committed', \
+pub const COMMIT_STATUS_SQL: &str = "SELECT pg_catalog.pg_xact_status($1::pg_catalog.text::pg_catalog.xid8) = 'committed', \
      pg_catalog.pg_current_wal_flush_lsn()::pg_catalog.text, s.system_identifier::pg_catalog.text, \
      pg_catalog.clock_timestamp() FROM pg_catalog.pg_control_system() AS s";
 
@@ -103,7 +103,7 @@ pub const COMMITTED: &str = "SELECT pg_catalog.pg_xact_status($1::pg_catalog.tex
 /// identifier, the current time, and whether it has synchronous standbys. For a store with backups,
 /// also selects the days after which no backup can restore data that is erased now, and whether
 /// backups are suspended.
-pub const WHERE: &str = "SELECT pg_catalog.pg_is_in_recovery(), \
+pub const SERVER_STATE_SQL: &str = "SELECT pg_catalog.pg_is_in_recovery(), \
      CASE WHEN pg_catalog.pg_is_in_recovery() THEN NULL ELSE pg_catalog.pg_current_wal_flush_lsn()::pg_catalog.text END, \
      s.system_identifier::pg_catalog.text, pg_catalog.clock_timestamp(), \
      pg_catalog.current_setting('synchronous_standby_names') OPERATOR(pg_catalog.<>) '', \
@@ -114,5 +114,5 @@ pub const WHERE: &str = "SELECT pg_catalog.pg_is_in_recovery(), \
 /// Selects how many standbys are streaming, and how many have replayed up to an LSN. The store's
 /// instance manager creates the function, because the underlying view hides some of its columns
 /// from unprivileged roles.
-pub const REPLAYED: &str =
+pub const REPLAY_PROGRESS_SQL: &str =
     "SELECT standbys, replayed FROM domicile.replayed($1::pg_catalog.text::pg_catalog.pg_lsn)";

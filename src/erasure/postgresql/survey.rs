@@ -26,183 +26,183 @@ use futures::{join, try_join};
 use serde::de::DeserializeOwned;
 use tokio_postgres::types::Type;
 
-pub use self::last_survey::LastSurvey;
-use self::last_survey::{Search, Surveyed};
-use self::seen::{Alike, Count, Listed, TablesSeen, Unseen};
-use self::source::{Function, Named, mentions};
-use super::catalogue::{split, split_tables};
-use super::connection::{Connection, Parameter};
-use super::fault::Fault;
-use super::rules::missing;
-use super::{PostgreSql, following, limit_within, statements};
+pub use self::last_survey::ScanCache;
+use self::last_survey::{SimilarTableSearch, CachedScan};
+use self::seen::{SimilarTables, CountRow, ListedTable, CatalogSnapshot, UnmatchedFilter};
+use self::source::{FunctionDefinition, ReferencedTable, scan_source};
+use super::catalogue::{split_table_name, split_tables};
+use super::connection::{TargetConnection, Parameter};
+use super::fault::ConnectorError;
+use super::rules::missing_table_error;
+use super::{PostgreSqlConnector, following, server_timeout_ms, statements};
 use crate::coverage;
-use crate::kinds::plain;
+use crate::kinds::normalize_name;
 use domicile_api::names::DECLARED_MARK;
 use domicile_api::privacy_data_store::MAX_TABLE_REWRITE_BYTES;
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::{Finding, Severity};
 
-const DOING: &str = "run the coverage scan";
+const ACTION: &str = "run the coverage scan";
 /// How many levels of function calls are followed from a trigger.
-const CALLS: usize = 4;
+const MAX_CALL_DEPTH: usize = 4;
 /// The search for look-alike tables may take the response timeout divided by this.
-const SEARCH: u32 = 5;
+const SEARCH_TIMEOUT_DIVISOR: u32 = 5;
 /// Column names that are too generic to indicate an identifier.
-const COMMON: [&str; 10] = [
+const GENERIC_COLUMN_NAMES: [&str; 10] = [
     "id", "name", "key", "code", "number", "type", "value", "uuid", "guid", "status",
 ];
 
-impl PostgreSql {
-    async fn check_rules(&self, connection: &Connection) -> Result<Vec<Finding>, Fault> {
-        let begin = statements::begin_reading(
+impl PostgreSqlConnector {
+    async fn check_rules(&self, connection: &TargetConnection) -> Result<Vec<Finding>, ConnectorError> {
+        let begin_sql = statements::begin_read_only_sql(
             self.limits.lock.as_millis(),
-            limit_within(self.limits.answer),
+            server_timeout_ms(self.limits.response),
         );
-        let mut all = Vec::new();
+        let mut all_findings = Vec::new();
         // Report an error that would fail every erasure as a finding.
-        match self.begin(connection, &begin, statements::NO_MARK).await {
-            Ok(begun) => {
-                all.extend(self.missing_indexes(connection, &begun.rules).await?);
-                all.extend(self.look_at_exports(connection, &begun.rules).await?);
+        match self.begin(connection, &begin_sql, statements::NO_OP_SQL).await {
+            Ok(transaction) => {
+                all_findings.extend(self.find_missing_indexes(connection, &transaction.rules).await?);
+                all_findings.extend(self.check_exports(connection, &transaction.rules).await?);
             }
-            Err(fault)
-                if !fault.broken
-                    && matches!(fault.failure.reason, FailureReason::Missing | FailureReason::Refused) =>
+            Err(error)
+                if !error.connection_broken
+                    && matches!(error.failure.reason, FailureReason::Missing | FailureReason::Refused) =>
             {
-                all.push(Finding::new(Severity::Blocking, fault.failure.detail));
+                all_findings.push(Finding::new(Severity::Blocking, error.failure.detail));
             }
-            Err(fault) => return Err(fault),
+            Err(error) => return Err(error),
         }
-        let (seen, search) = Box::pin(self.read_catalogue(connection)).await?;
-        for (place, rule) in self.rules.iter().enumerate() {
-            let detail = missing(&rule.table).detail;
-            let there = seen.listed.iter().any(|l| l.rule == place);
-            if !there && all.iter().all(|f| f.detail != detail) {
-                all.push(Finding::new(Severity::Blocking, detail));
+        let (snapshot, search) = Box::pin(self.read_catalog(connection)).await?;
+        for (index, rule) in self.rules.iter().enumerate() {
+            let detail = missing_table_error(&rule.table).detail;
+            let exists = snapshot.listed.iter().any(|l| l.rule == index);
+            if !exists && all_findings.iter().all(|f| f.detail != detail) {
+                all_findings.push(Finding::new(Severity::Blocking, detail));
             }
         }
-        let large = seen.listed.iter().filter(|t| t.bytes > MAX_TABLE_REWRITE_BYTES);
+        let large = snapshot.listed.iter().filter(|t| t.bytes > MAX_TABLE_REWRITE_BYTES);
         let large = large.map(|t| t.name.clone()).collect();
-        let found = findings::findings(&seen, &self.rules);
-        all.extend(found.findings);
-        all.sort_by_key(|finding| finding.severity);
-        self.surveyed.keep(Surveyed {
-            at: Instant::now(),
-            fails: found.fails,
-            views: found.views,
-            large,
+        let report = findings::derive_findings(&snapshot, &self.rules);
+        all_findings.extend(report.findings);
+        all_findings.sort_by_key(|finding| finding.severity);
+        self.scan_cache.set(CachedScan {
+            finished_at: Instant::now(),
+            failures: report.failures,
+            unlisted_views: report.unlisted_views,
+            large_tables: large,
             search,
         });
-        Ok(all)
+        Ok(all_findings)
     }
 
-    async fn ask<T: DeserializeOwned>(
+    async fn query_catalog<T: DeserializeOwned>(
         &self,
-        connection: &Connection,
+        connection: &TargetConnection,
         query: &str,
-        of: &[Parameter<'_>],
-    ) -> Result<Vec<T>, Fault> {
+        params: &[Parameter<'_>],
+    ) -> Result<Vec<T>, ConnectorError> {
         let sql = format!("SELECT row_to_json(q)::text FROM ({query}) AS q");
-        let rows = self.asked(connection.session.client.query_typed(&sql, of), DOING);
-        let read = |row: &tokio_postgres::Row| {
-            let text: &str = row.try_get(0).map_err(|e| Fault::of(&e, DOING))?;
+        let rows = self.await_query(connection.session.client.query_typed(&sql, params), ACTION);
+        let parse_row = |row: &tokio_postgres::Row| {
+            let text: &str = row.try_get(0).map_err(|e| ConnectorError::from_postgres(&e, ACTION))?;
             serde_json::from_str(text).map_err(|_| {
-                let words = "failed to run the coverage scan: a PostgreSQL catalog query returned an unexpected result format";
-                Fault::whole(TargetError::new(FailureReason::Protocol, words))
+                let message = "failed to run the coverage scan: a PostgreSQL catalog query returned an unexpected result format";
+                ConnectorError::for_batch(TargetError::new(FailureReason::Protocol, message))
             })
         };
-        rows.await?.iter().map(read).collect()
+        rows.await?.iter().map(parse_row).collect()
     }
 
     /// Reads all inputs of the scan in the open transaction, and then commits it.
-    async fn read_catalogue(&self, connection: &Connection) -> Result<(TablesSeen, Search), Fault> {
+    async fn read_catalog(&self, connection: &TargetConnection) -> Result<(CatalogSnapshot, SimilarTableSearch), ConnectorError> {
         let client = &connection.session.client;
         // Read the role's search path before it is changed for the catalog queries.
-        let path = "SELECT unnest(pg_catalog.current_schemas(false))::pg_catalog.text AS name";
-        let path = self.ask::<seen::Name>(connection, path, &[]);
-        let ours = client.batch_execute("SET LOCAL search_path = pg_catalog, pg_temp");
-        let (path, ours) = join!(path, self.asked(ours, DOING));
-        ours?;
+        let search_path = "SELECT unnest(pg_catalog.current_schemas(false))::pg_catalog.text AS name";
+        let search_path = self.query_catalog::<seen::NameRow>(connection, search_path, &[]);
+        let set_search_path = client.batch_execute("SET LOCAL search_path = pg_catalog, pg_temp");
+        let (search_path, set_search_path) = join!(search_path, self.await_query(set_search_path, ACTION));
+        set_search_path?;
         let (schemas, tables) = split_tables(&self.rules);
-        let of = [
+        let params = [
             (&schemas as _, Type::TEXT_ARRAY),
             (&tables as _, Type::TEXT_ARRAY),
         ];
-        let listed: Vec<Listed> = self.ask(connection, queries::LISTED, &of).await?;
+        let listed: Vec<ListedTable> = self.query_catalog(connection, queries::LISTED_TABLES_SQL, &params).await?;
         let covered: Vec<u32> = listed.iter().map(|l| l.oid).collect();
-        let gone = self.emptied(&listed);
-        let of = [(&covered as _, Type::OID_ARRAY)];
-        let of_gone = [(&gone as _, Type::OID_ARRAY)];
+        let deleted_from = self.tables_with_deletes(&listed);
+        let params = [(&covered as _, Type::OID_ARRAY)];
+        let deleted_from_params = [(&deleted_from as _, Type::OID_ARRAY)];
         let tables = async {
             try_join!(
-                self.ask(connection, queries::PARENTS, &of),
-                self.ask(connection, queries::KEYS, &of_gone),
-                self.ask(connection, queries::VIEWS, &of),
-                self.ask(connection, queries::TRIGGERS, &of),
-                self.ask(connection, queries::RULES, &of),
-                self.ask(connection, queries::UNIQUE, &of),
-                self.ask(connection, queries::COLUMNS, &of),
+                self.query_catalog(connection, queries::UNLISTED_PARENTS_SQL, &params),
+                self.query_catalog(connection, queries::FOREIGN_KEYS_SQL, &deleted_from_params),
+                self.query_catalog(connection, queries::MATERIALIZED_VIEWS_SQL, &params),
+                self.query_catalog(connection, queries::TRIGGERS_SQL, &params),
+                self.query_catalog(connection, queries::REWRITE_RULES_SQL, &params),
+                self.query_catalog(connection, queries::UNIQUE_INDEXES_SQL, &params),
+                self.query_catalog(connection, queries::COLUMNS_SQL, &params),
             )
         };
         let mark = format!("{DECLARED_MARK}=on");
-        let of_mark = [(&mark as _, Type::TEXT)];
-        let beside = async {
+        let mark_params = [(&mark as _, Type::TEXT)];
+        let server = async {
             try_join!(
-                self.ask(connection, queries::PUBLISHED, &of),
-                self.ask(connection, queries::SUBSCRIBED, &of),
-                self.ask(connection, queries::EXTENSIONS, &[]),
-                self.ask(connection, queries::SLOTS, &[]),
-                self.ask::<Count>(connection, queries::PREPARED, &[]),
-                self.ask(connection, queries::DATABASES, &of_mark),
+                self.query_catalog(connection, queries::PUBLICATIONS_SQL, &params),
+                self.query_catalog(connection, queries::SUBSCRIPTIONS_SQL, &params),
+                self.query_catalog(connection, queries::EXTENSIONS_SQL, &[]),
+                self.query_catalog(connection, queries::INACTIVE_SLOTS_SQL, &[]),
+                self.query_catalog::<CountRow>(connection, queries::OLD_PREPARED_TRANSACTIONS_SQL, &[]),
+                self.query_catalog(connection, queries::DECLARED_DATABASES_SQL, &mark_params),
             )
         };
-        let (tables, beside) = try_join!(tables, beside)?;
-        let mut seen = TablesSeen {
-            path: path?.into_iter().map(|p| p.name).collect(),
+        let (tables, server) = try_join!(tables, server)?;
+        let mut snapshot = CatalogSnapshot {
+            search_path: search_path?.into_iter().map(|p| p.name).collect(),
             listed,
             parents: tables.0,
-            keys: tables.1,
+            foreign_keys: tables.1,
             views: tables.2,
             triggers: tables.3,
-            rules: tables.4,
-            unique: tables.5,
+            rewrite_rules: tables.4,
+            unique_indexes: tables.5,
             columns: tables.6,
-            published: beside.0,
-            subscribed: beside.1,
-            extensions: beside.2,
-            slots: beside.3,
-            prepared: beside.4.first().map_or(0, |c| c.count),
-            databases: beside.5,
+            publications: server.0,
+            subscriptions: server.1,
+            extensions: server.2,
+            inactive_slots: server.3,
+            old_prepared_transactions: server.4.first().map_or(0, |c| c.count),
+            databases: server.5,
             tenants: self.tenants.clone(),
-            ..TablesSeen::default()
+            ..CatalogSnapshot::default()
         };
-        seen.unseen = self.unseen(connection).await?;
-        seen.coverage = self.coverage(connection, &seen.listed).await?;
-        self.read_functions(connection, &mut seen).await?;
-        let search = match self.surveyed.search() {
+        snapshot.unmatched_filters = self.find_unmatched_filters(connection).await?;
+        snapshot.foreign_key_findings = self.foreign_key_findings(connection, &snapshot.listed).await?;
+        self.read_functions(connection, &mut snapshot).await?;
+        let search = match self.scan_cache.reusable_search() {
             Some(search) => search,
             None => {
-                let begun = Instant::now();
-                let alike = self.search(connection, &covered, &seen.listed).await?;
-                Search {
-                    at: begun,
-                    took: begun.elapsed(),
-                    alike,
+                let started_at = Instant::now();
+                let similar = self.find_similar_tables(connection, &covered, &snapshot.listed).await?;
+                SimilarTableSearch {
+                    started_at,
+                    duration: started_at.elapsed(),
+                    similar,
                 }
             }
         };
-        seen.alike = search.alike.clone();
-        self.asked(client.batch_execute("COMMIT"), DOING).await?;
-        Ok((seen, search))
+        snapshot.similar = search.similar.clone();
+        self.await_query(client.batch_execute("COMMIT"), ACTION).await?;
+        Ok((snapshot, search))
     }
 
     /// Returns the findings that follow from foreign keys alone. Returns none while a rule's table
     /// is missing.
-    async fn coverage(
+    async fn foreign_key_findings(
         &self,
-        connection: &Connection,
-        listed: &[Listed],
-    ) -> Result<Vec<Finding>, Fault> {
+        connection: &TargetConnection,
+        listed: &[ListedTable],
+    ) -> Result<Vec<Finding>, ConnectorError> {
         let roots: BTreeMap<usize, u32> = listed
             .iter()
             .filter(|l| l.root)
@@ -219,43 +219,43 @@ impl PostgreSql {
             inheriting.remove(root);
         }
         keys.retain(|key| !inheriting.contains(&key.table));
-        let graph = following::graph(&self.rules, roots.into_values(), &keys);
+        let graph = following::build_graph(&self.rules, roots.into_values(), &keys);
         let parents = Vec::from_iter(coverage::unlisted_parents(&graph));
-        let of = [(&parents as _, Type::OID_ARRAY)];
+        let params = [(&parents as _, Type::OID_ARRAY)];
         let columns: Vec<seen::ColumnNames> =
-            self.ask(connection, queries::COLUMN_NAMES, &of).await?;
+            self.query_catalog(connection, queries::COLUMN_NAMES_SQL, &params).await?;
         let columns = columns.into_iter().map(|c| (c.table, c.names)).collect();
         Ok(coverage::findings(&graph, &columns))
     }
 
     /// Returns the `only` filters whose value no row has, according to the planner statistics.
-    async fn unseen(&self, connection: &Connection) -> Result<Vec<Unseen>, Fault> {
-        let mut of: [Vec<String>; 4] = Default::default();
+    async fn find_unmatched_filters(&self, connection: &TargetConnection) -> Result<Vec<UnmatchedFilter>, ConnectorError> {
+        let mut params: [Vec<String>; 4] = Default::default();
         for rule in &self.rules {
-            let (schema, table) = split(&rule.table);
+            let (schema, table) = split_table_name(&rule.table);
             for (column, value) in &rule.only {
-                let one = [&schema, &table, column, value];
-                for (all, one) in of.iter_mut().zip(one) {
-                    all.push(one.clone());
+                let field = [&schema, &table, column, value];
+                for (array, field) in params.iter_mut().zip(field) {
+                    array.push(field.clone());
                 }
             }
         }
-        if of.iter().all(Vec::is_empty) {
+        if params.iter().all(Vec::is_empty) {
             return Ok(Vec::new());
         }
-        let [schemas, tables, columns, values] = &of;
-        let of = [
+        let [schemas, tables, columns, values] = &params;
+        let params = [
             (schemas as _, Type::TEXT_ARRAY),
             (tables as _, Type::TEXT_ARRAY),
             (columns as _, Type::TEXT_ARRAY),
             (values as _, Type::TEXT_ARRAY),
         ];
-        self.ask(connection, queries::UNSEEN, &of).await
+        self.query_catalog(connection, queries::UNMATCHED_FILTERS_SQL, &params).await
     }
 
     /// Returns the OIDs of the tables from which a rule deletes rows.
-    fn emptied(&self, listed: &[Listed]) -> Vec<u32> {
-        let deletes = |l: &&Listed| {
+    fn tables_with_deletes(&self, listed: &[ListedTable]) -> Vec<u32> {
+        let deletes = |l: &&ListedTable| {
             let rule = self.rules.get(l.rule);
             rule.is_some_and(|r| r.clear_columns.is_empty())
         };
@@ -266,39 +266,39 @@ impl PostgreSql {
     /// functions may refer to.
     async fn read_functions(
         &self,
-        connection: &Connection,
-        seen: &mut TablesSeen,
-    ) -> Result<(), Fault> {
-        let mut numbers: Vec<u32> = seen.triggers.iter().map(|t| t.function).collect();
+        connection: &TargetConnection,
+        snapshot: &mut CatalogSnapshot,
+    ) -> Result<(), ConnectorError> {
+        let mut oids: Vec<u32> = snapshot.triggers.iter().map(|t| t.function).collect();
         let mut names: Vec<String> = Vec::new();
-        let mut asked: HashSet<String> = HashSet::new();
+        let mut requested: HashSet<String> = HashSet::new();
         let mut tables: BTreeSet<String> = BTreeSet::new();
-        for _ in 0..CALLS {
-            if numbers.is_empty() && names.is_empty() {
+        for _ in 0..MAX_CALL_DEPTH {
+            if oids.is_empty() && names.is_empty() {
                 break;
             }
-            let of = [
-                (&numbers as _, Type::OID_ARRAY),
+            let params = [
+                (&oids as _, Type::OID_ARRAY),
                 (&names as _, Type::TEXT_ARRAY),
             ];
-            let found: Vec<Function> = self.ask(connection, queries::FUNCTIONS, &of).await?;
-            (numbers, names) = (Vec::new(), Vec::new());
-            for function in found {
-                if seen.functions.iter().any(|f| f.oid == function.oid) {
+            let functions: Vec<FunctionDefinition> = self.query_catalog(connection, queries::FUNCTIONS_SQL, &params).await?;
+            (oids, names) = (Vec::new(), Vec::new());
+            for function in functions {
+                if snapshot.functions.iter().any(|f| f.oid == function.oid) {
                     continue;
                 }
-                let text = mentions(&function.source);
-                tables.extend(text.tables.into_iter().map(|(_, name)| name.name));
-                let calls = text.calls.into_iter().map(|name| name.name);
-                names.extend(calls.filter(|name| asked.insert(name.clone())));
-                seen.functions.push(function);
+                let references = scan_source(&function.source);
+                tables.extend(references.tables.into_iter().map(|(_, name)| name.name));
+                let calls = references.calls.into_iter().map(|name| name.name);
+                names.extend(calls.filter(|name| requested.insert(name.clone())));
+                snapshot.functions.push(function);
             }
         }
         let tables: Vec<String> = tables.into_iter().collect();
-        let of = [(&tables as _, Type::TEXT_ARRAY)];
+        let params = [(&tables as _, Type::TEXT_ARRAY)];
         if !tables.is_empty() {
-            seen.tables = self
-                .ask::<Named>(connection, queries::TABLES_NAMED, &of)
+            snapshot.referenced_tables = self
+                .query_catalog::<ReferencedTable>(connection, queries::TABLES_BY_NAME_SQL, &params)
                 .await?;
         }
         Ok(())
@@ -307,57 +307,57 @@ impl PostgreSql {
     /// Searches all tables of the database for possible copies of the listed ones. There may be
     /// very many tables, so the search has a short timeout, after which it returns an empty result
     /// marked as timed out.
-    async fn search(
+    async fn find_similar_tables(
         &self,
-        connection: &Connection,
+        connection: &TargetConnection,
         covered: &[u32],
-        listed: &[Listed],
-    ) -> Result<Alike, Fault> {
+        listed: &[ListedTable],
+    ) -> Result<SimilarTables, ConnectorError> {
         let client = &connection.session.client;
-        let limit = (self.limits.answer / SEARCH).as_millis();
-        let begin = format!("SAVEPOINT search; SET LOCAL statement_timeout = {limit}");
-        self.asked(client.batch_execute(&begin), DOING).await?;
+        let timeout_ms = (self.limits.response / SEARCH_TIMEOUT_DIVISOR).as_millis();
+        let savepoint_sql = format!("SAVEPOINT search; SET LOCAL statement_timeout = {timeout_ms}");
+        self.await_query(client.batch_execute(&savepoint_sql), ACTION).await?;
         let roots = listed.iter().filter(|l| l.root);
         let roots: Vec<u32> = roots.map(|l| l.oid).collect();
-        let like = self.telling_names();
-        let of_twins = [
+        let identifier_names = self.distinctive_identifier_names();
+        let look_alike_params = [
             (&roots as _, Type::OID_ARRAY),
             (&covered as _, Type::OID_ARRAY),
         ];
-        let of_namesakes = [
+        let identifier_params = [
             (&covered as _, Type::OID_ARRAY),
-            (&like as _, Type::TEXT_ARRAY),
+            (&identifier_names as _, Type::TEXT_ARRAY),
         ];
-        let found = try_join!(
-            self.ask(connection, queries::TWINS, &of_twins),
-            self.ask(connection, queries::NAMESAKES, &of_namesakes),
+        let result = try_join!(
+            self.query_catalog(connection, queries::LOOK_ALIKE_TABLES_SQL, &look_alike_params),
+            self.query_catalog(connection, queries::IDENTIFIER_COLUMNS_SQL, &identifier_params),
         );
-        match found {
-            Ok((twins, namesakes)) => Ok(Alike {
-                twins,
-                namesakes,
-                hasty: false,
+        match result {
+            Ok((look_alikes, with_identifier_columns)) => Ok(SimilarTables {
+                look_alikes,
+                with_identifier_columns,
+                timed_out: false,
             }),
-            Err(fault) if fault.failure.reason == FailureReason::Timeout && !fault.broken => {
-                let back = client.batch_execute("ROLLBACK TO search");
-                self.asked(back, DOING).await?;
-                Ok(Alike {
-                    hasty: true,
-                    ..Alike::default()
+            Err(error) if error.failure.reason == FailureReason::Timeout && !error.connection_broken => {
+                let rollback = client.batch_execute("ROLLBACK TO search");
+                self.await_query(rollback, ACTION).await?;
+                Ok(SimilarTables {
+                    timed_out: true,
+                    ..SimilarTables::default()
                 })
             }
-            Err(fault) => Err(fault),
+            Err(error) => Err(error),
         }
     }
 
     /// Returns the normalized names of the identifiers and of the columns that hold them, except
     /// for short and generic names.
-    fn telling_names(&self) -> Vec<String> {
+    fn distinctive_identifier_names(&self) -> Vec<String> {
         let columns = self.rules.iter().flat_map(|r| &r.columns);
         let names = columns.flat_map(|(column, identifier)| [column, identifier]);
         let names: BTreeSet<String> = names
-            .map(|name| plain(name))
-            .filter(|name| name.len() > 2 && !COMMON.contains(&name.as_str()))
+            .map(|name| normalize_name(name))
+            .filter(|name| name.len() > 2 && !GENERIC_COLUMN_NAMES.contains(&name.as_str()))
             .collect();
         names.into_iter().collect()
     }

@@ -2,10 +2,10 @@
 
 use tokio_postgres::types::Type;
 
-use super::PostgreSql;
+use super::PostgreSqlConnector;
 use super::catalogue::split_tables;
 use super::connection::Parameter;
-use super::fault::Fault;
+use super::fault::ConnectorError;
 use crate::export::TableColumns;
 use domicile_ledger::failure::TargetError;
 
@@ -42,7 +42,7 @@ const TABLE_COLUMNS_SQL: &str = "WITH RECURSIVE reached(oid, deletes) AS ( \
        JOIN pg_catalog.pg_namespace AS s ON s.oid OPERATOR(pg_catalog.=) p.relnamespace \
        WHERE c.relispartition AND p.oid OPERATOR(pg_catalog.<>) c.oid) AS parents";
 
-impl PostgreSql {
+impl PostgreSqlConnector {
     pub(super) async fn read_table_columns(
         &self,
         more_tables: &[String],
@@ -50,7 +50,7 @@ impl PostgreSql {
         let action = "read the column names";
         let connection = Box::pin(self.connect("domicile-rights-catalog")).await?;
         // The rule check and the export report a pattern that cannot be expanded.
-        let expansion = Box::pin(self.expand(&connection)).await.ok().flatten();
+        let expansion = Box::pin(self.expand_patterns(&connection)).await.ok().flatten();
         let rules = expansion.as_ref().map_or(&self.rules, |e| &e.rules);
         let (schemas, tables) = split_tables(rules);
         let deletes: Vec<bool> = rules
@@ -68,9 +68,9 @@ impl PostgreSql {
             .client
             .query_typed(TABLE_COLUMNS_SQL, &parameters);
         let rows = self
-            .asked(query, action)
+            .await_query(query, action)
             .await
-            .map_err(|fault| fault.failure)?;
+            .map_err(|error| error.failure)?;
         let tables = rows.iter().map(|row| {
             let parent_schemas: Vec<String> = row.try_get(4)?;
             let parent_names: Vec<String> = row.try_get(5)?;
@@ -83,6 +83,6 @@ impl PostgreSql {
             })
         });
         let tables: Result<_, tokio_postgres::Error> = tables.collect();
-        tables.map_err(|error| Fault::of(&error, action).failure)
+        tables.map_err(|error| ConnectorError::from_postgres(&error, action).failure)
     }
 }

@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use tokio_postgres::types::Type;
 
-use super::PostgreSql;
-use super::catalogue::split;
-use super::connection::{Connection, Parameter};
-use super::fault::Fault;
+use super::PostgreSqlConnector;
+use super::catalogue::split_table_name;
+use super::connection::{TargetConnection, Parameter};
+use super::fault::ConnectorError;
 use super::keys::KeyCache;
-use super::rules::{Rule, refused};
-use crate::tenants::{Expansion, SchemaTables, check_sources, expand, has_pattern};
+use super::rules::{ResolvedRule, refused_error};
+use crate::tenants::{ExpandedRules, SchemaTables, check_join_patterns, expand_rules, has_pattern};
 use domicile_api::rights_targets::TableErasure;
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::Evidence;
@@ -34,7 +34,7 @@ const SCHEMAS_SQL: &str = "SELECT s.nspname::pg_catalog.text, pg_catalog.array_a
 ///
 /// Each step is a separate subquery, so that it uses the catalog's unique index. Right after many
 /// tenants were created, the statistics are stale and a join would be planned as repeated scans.
-const LOCALLY_NUMBERED_SQL: &str = "SELECT w.n \
+const TENANT_SEQUENCE_COLUMNS_SQL: &str = "SELECT w.n \
      FROM ROWS FROM (pg_catalog.unnest($1), pg_catalog.unnest($2), pg_catalog.unnest($3)) WITH ORDINALITY AS w(s, t, c, n), \
      LATERAL (SELECT oid FROM pg_catalog.pg_namespace WHERE nspname OPERATOR(pg_catalog.=) w.s::pg_catalog.name OFFSET 0) AS s, \
      LATERAL (SELECT oid, tableoid AS class FROM pg_catalog.pg_class WHERE relnamespace OPERATOR(pg_catalog.=) s.oid \
@@ -48,71 +48,71 @@ const LOCALLY_NUMBERED_SQL: &str = "SELECT w.n \
      WHERE d.classid OPERATOR(pg_catalog.=) c.class AND (SELECT relkind OPERATOR(pg_catalog.=) 'S' \
        AND relnamespace OPERATOR(pg_catalog.=) s.oid FROM pg_catalog.pg_class WHERE oid OPERATOR(pg_catalog.=) d.objid)";
 
-impl PostgreSql {
+impl PostgreSqlConnector {
     pub(super) fn has_patterns(&self) -> bool {
         self.rules.iter().any(has_pattern)
     }
 
     /// Returns the rules for the tenants that currently exist. Returns `None`, without a query, if
     /// no rule has a pattern.
-    pub(super) async fn expand(&self, connection: &Connection) -> Result<Option<Expansion>, Fault> {
+    pub(super) async fn expand_patterns(&self, connection: &TargetConnection) -> Result<Option<ExpandedRules>, ConnectorError> {
         if !self.has_patterns() {
             return Ok(None);
         }
-        check_sources(&self.rules).map_err(Fault::whole)?;
-        let expansion = expand(&self.rules, &self.read_schemas(connection).await?);
+        check_join_patterns(&self.rules).map_err(ConnectorError::for_batch)?;
+        let expansion = expand_rules(&self.rules, &self.read_schemas(connection).await?);
         if let Some(rule) = expansion.rules.iter().find(|rule| has_pattern(rule)) {
             let detail = format!(
                 "no schema has a table that matches {}: create the first tenant, or correct the pattern",
                 rule.table
             );
-            return Err(Fault::whole(TargetError::new(FailureReason::Missing, detail)));
+            return Err(ConnectorError::for_batch(TargetError::new(FailureReason::Missing, detail)));
         }
-        self.refuse_local_numbers(connection, &expansion).await?;
+        self.reject_per_tenant_ids(connection, &expansion).await?;
         Ok(Some(expansion))
     }
 
     /// Returns a connector with the expanded rules, for the checks that read the catalog. It shares
     /// this connector's coverage scan cache.
-    pub(super) async fn expanded(&self, connection: &Connection) -> Result<Option<Self>, Fault> {
-        let expansion = self.expand(connection).await?;
+    pub(super) async fn with_expanded_rules(&self, connection: &TargetConnection) -> Result<Option<Self>, ConnectorError> {
+        let expansion = self.expand_patterns(connection).await?;
         Ok(expansion.map(|expansion| Self {
             source: self.source.clone(),
             rules: expansion.rules,
             tenants: expansion.tenants,
             requirements: self.requirements.clone(),
-            needs: self.needs.clone(),
+            rule_identifiers: self.rule_identifiers.clone(),
             residue: self.residue,
             limits: self.limits,
-            eraser: None.into(),
-            prober: None.into(),
-            backwards: false.into(),
-            surveyed: Arc::clone(&self.surveyed),
+            erase_connection: None.into(),
+            probe_connection: None.into(),
+            reverse_order: false.into(),
+            scan_cache: Arc::clone(&self.scan_cache),
             key_cache: KeyCache::default(),
         }))
     }
 
-    async fn read_schemas(&self, connection: &Connection) -> Result<SchemaTables, Fault> {
-        let tables: Vec<String> = self.rules.iter().map(|rule| split(&rule.table).1).collect();
+    async fn read_schemas(&self, connection: &TargetConnection) -> Result<SchemaTables, ConnectorError> {
+        let tables: Vec<String> = self.rules.iter().map(|rule| split_table_name(&rule.table).1).collect();
         let parameters: [Parameter<'_>; 1] = [(&tables, Type::TEXT_ARRAY)];
         let rows = self
-            .asked(connection.rows(SCHEMAS_SQL, &parameters), ACTION)
+            .await_query(connection.query(SCHEMAS_SQL, &parameters), ACTION)
             .await?;
         let schemas = rows.iter().map(|row| {
             let tables: Option<Vec<String>> = row.try_get(1)?;
             Ok((row.try_get(0)?, tables.into_iter().flatten().collect()))
         });
         let schemas: Result<SchemaTables, tokio_postgres::Error> = schemas.collect();
-        schemas.map_err(|e| Fault::of(&e, ACTION))
+        schemas.map_err(|e| ConnectorError::from_postgres(&e, ACTION))
     }
 
     /// Rejects a rule that matches only columns with per-tenant sequences. Customer 12 of one
     /// tenant is not customer 12 of another, so the rule would erase both.
-    async fn refuse_local_numbers(
+    async fn reject_per_tenant_ids(
         &self,
-        connection: &Connection,
-        expansion: &Expansion,
-    ) -> Result<(), Fault> {
+        connection: &TargetConnection,
+        expansion: &ExpandedRules,
+    ) -> Result<(), ConnectorError> {
         let declared = expansion
             .origins
             .iter()
@@ -124,7 +124,7 @@ impl PostgreSql {
         let candidates: Vec<(&TableErasure, &TableErasure)> = candidates.collect();
         let each_column = candidates.iter().flat_map(|(_, rule)| {
             let columns = rule.columns.keys();
-            columns.map(|column| (split(&rule.table), column.as_str()))
+            columns.map(|column| (split_table_name(&rule.table), column.as_str()))
         });
         let ((schemas, tables), columns): ((Vec<String>, Vec<String>), Vec<&str>) =
             each_column.unzip();
@@ -134,18 +134,18 @@ impl PostgreSql {
             (&columns, Type::TEXT_ARRAY),
         ];
         let rows = self
-            .asked(connection.rows(LOCALLY_NUMBERED_SQL, &parameters), ACTION)
+            .await_query(connection.query(TENANT_SEQUENCE_COLUMNS_SQL, &parameters), ACTION)
             .await?;
-        let local: Result<BTreeSet<i64>, _> = rows.iter().map(|row| row.try_get(0)).collect();
-        let local = local.map_err(|e| Fault::of(&e, ACTION))?;
+        let sequence_columns: Result<BTreeSet<i64>, _> = rows.iter().map(|row| row.try_get(0)).collect();
+        let sequence_columns = sequence_columns.map_err(|e| ConnectorError::from_postgres(&e, ACTION))?;
         let mut positions = 1..;
         for (declared, rule) in candidates {
-            let own = positions.by_ref().take(rule.columns.len());
-            let numbered = own.filter(|position| local.contains(position)).count();
+            let rule_positions = positions.by_ref().take(rule.columns.len());
+            let sequence_count = rule_positions.filter(|position| sequence_columns.contains(position)).count();
             if let Some(column) = rule.columns.keys().next()
-                && numbered == rule.columns.len()
+                && sequence_count == rule.columns.len()
             {
-                return Err(Fault::whole(refused(format!(
+                return Err(ConnectorError::for_batch(refused_error(format!(
                     "{}.{column} is generated by a per-tenant sequence, so the rule for {} would match a different data subject in each \
                      tenant. Match a value that is unique across tenants, such as an email address or a UUID, and use `follow` in the \
                      rules for related tables",
@@ -159,9 +159,9 @@ impl PostgreSql {
     /// Gives expanded rules their declared names, so that the evidence has one count per rule instead of one per tenant.
     pub(super) fn with_declared_names(
         &self,
-        mut rules: Vec<Rule>,
-        expansion: Option<&Expansion>,
-    ) -> Vec<Rule> {
+        mut rules: Vec<ResolvedRule>,
+        expansion: Option<&ExpandedRules>,
+    ) -> Vec<ResolvedRule> {
         let origins = expansion.iter().flat_map(|expansion| &expansion.origins);
         let declared = origins.filter_map(|origin| self.rules.get(*origin));
         for (rule, declared) in rules.iter_mut().zip(declared) {

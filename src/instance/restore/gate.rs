@@ -34,8 +34,8 @@ use domicile_backup::erased::{ErasureJournalEntry, JournalRow, JournalBatch, UNA
 use domicile_backup::layout::parse_journal_number;
 use domicile_backup::order::RestoreRequest;
 use domicile_backup::place::BackupSecret;
-use domicile_erasure::tenants::expand;
-use domicile_erasure::{Connector, Limits, PostgreSql, Presence, Socket, Subject};
+use domicile_erasure::tenants::expand_rules;
+use domicile_erasure::{Connector, ConnectorLimits, PostgreSqlConnector, Presence, SocketAddress, Subject};
 use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::{Evidence, Identifiers};
 use domicile_shared::files::read_bounded;
@@ -194,7 +194,7 @@ impl ErasureReplay<'_> {
         let tables = read_tables(client).await?;
         let schemas = group_by_schema(&tables);
         for (rules, _) in subjects.values_mut() {
-            *rules = expand(rules, &schemas).rules;
+            *rules = expand_rules(rules, &schemas).rules;
         }
         let request = &expand_request(self.request, &schemas);
         let replay = ErasureReplay { request, ..*self };
@@ -339,7 +339,7 @@ impl ErasureReplay<'_> {
             .map(|identifiers| Subject { identifiers })
             .collect();
         let probed = connector.probe(&subjects, &[]).await;
-        let is_present = |probed: &Result<Presence, TargetError>| matches!(probed, Ok(Presence::StillThere));
+        let is_present = |probed: &Result<Presence, TargetError>| matches!(probed, Ok(Presence::Present));
         probed.map_or(true, |probed| probed.iter().any(is_present))
     }
 
@@ -381,8 +381,8 @@ impl ErasureReplay<'_> {
         }
         let probed = connector.probe(&subjects, &evidence).await.map_err(erase_error)?;
         let remaining = probed.into_iter().map(|probed| match probed.map_err(erase_error)? {
-            Presence::StillThere => Ok(1),
-            Presence::Absent { .. } | Presence::Unsettled { .. } => Ok(0),
+            Presence::Present => Ok(1),
+            Presence::Absent { .. } | Presence::NotDurable { .. } => Ok(0),
         });
         let remaining: usize = remaining.sum::<Result<_, String>>()?;
         if remaining > 0 {
@@ -405,9 +405,9 @@ impl ErasureReplay<'_> {
         Ok(found)
     }
 
-    fn connector(&self, rules: &[TableErasure]) -> PostgreSql {
-        let socket = Socket {
-            folder: self.server.run_dir.clone(),
+    fn connector(&self, rules: &[TableErasure]) -> PostgreSqlConnector {
+        let socket = SocketAddress {
+            dir: self.server.run_dir.clone(),
             port: POSTGRES_PORT,
             database: self.database.to_owned(),
             role: RESTORE_ROLE.to_owned(),
@@ -415,13 +415,13 @@ impl ErasureReplay<'_> {
         // Use long timeouts: no client waits for locks here, and the restore cannot finish without
         // these erasures.
         let timeout = Duration::from_secs(6 * 3600);
-        let limits = Limits {
-            answer: timeout,
-            halving: timeout,
-            whole: timeout,
-            ..Limits::default()
+        let limits = ConnectorLimits {
+            response: timeout,
+            bisection: timeout,
+            operation: timeout,
+            ..ConnectorLimits::default()
         };
-        PostgreSql::over_socket(socket, rules, limits)
+        PostgreSqlConnector::over_socket(socket, rules, limits)
     }
 }
 

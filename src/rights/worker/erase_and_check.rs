@@ -18,7 +18,7 @@ use super::metrics::OfTarget;
 use super::proof::{last_erasure, unanswered};
 use super::step_outcome::{ProbeResult, scope};
 use crate::log_fields::Requests;
-use domicile_connectors::{Answer, Connector, TargetError, Presence, FailureReason, Subject};
+use domicile_connectors::{SubjectResults, Connector, TargetError, Presence, FailureReason, Subject};
 use domicile_ledger::model::{Evidence, Identifiers};
 
 /// A backstop for connectors that fail to enforce their own timeouts. When it expires, the target
@@ -200,7 +200,7 @@ impl<'a> Batch<'a> {
                     for (i, presence) in second.into_iter().zip(answer) {
                         match presence {
                             Err(failure) if proves_nothing(&failure) => rest.push(i),
-                            Ok(Presence::StillThere) => {
+                            Ok(Presence::Present) => {
                                 self.metrics.resurrected();
                                 rest.push(i);
                             }
@@ -257,7 +257,7 @@ impl<'a> Batch<'a> {
                             answers.fail(i, failure);
                         }
                     }
-                    Ok(Presence::StillThere) => {
+                    Ok(Presence::Present) => {
                         self.keep(i, erased);
                         self.metrics.resurrected();
                         if last {
@@ -329,7 +329,7 @@ impl<'a> Batch<'a> {
     async fn erase(
         &mut self,
         indices: &[usize],
-    ) -> Result<Result<Answer<Evidence>, TargetError>, LeaseEnded> {
+    ) -> Result<Result<SubjectResults<Evidence>, TargetError>, LeaseEnded> {
         let subjects = self.subjects(indices);
         let mut begun = false;
         let call = async {
@@ -360,7 +360,7 @@ impl<'a> Batch<'a> {
         &self,
         indices: &[usize],
         erased: &[Evidence],
-    ) -> Result<Result<Answer<Presence>, TargetError>, LeaseEnded> {
+    ) -> Result<Result<SubjectResults<Presence>, TargetError>, LeaseEnded> {
         let subjects = self.subjects(indices);
         let call = tokio::time::timeout(CALL, self.connector.probe(&subjects, erased));
         let answer = whole(while_held(self.lease, call).await?, indices.len());
@@ -420,9 +420,9 @@ impl<'a> Batch<'a> {
 /// Converts a timeout, or a response without exactly one result per subject, to a failure of the
 /// whole call.
 fn whole<T>(
-    answer: Result<Result<Answer<T>, TargetError>, tokio::time::error::Elapsed>,
+    answer: Result<Result<SubjectResults<T>, TargetError>, tokio::time::error::Elapsed>,
     people: usize,
-) -> Result<Answer<T>, TargetError> {
+) -> Result<SubjectResults<T>, TargetError> {
     let Ok(answer) = answer else {
         let words = format!(
             "timed out after {}s waiting for the target to respond",
@@ -473,7 +473,7 @@ struct Answers {
 impl Answers {
     fn take(&mut self, i: usize, erased: Option<Evidence>, presence: Result<Presence, TargetError>) {
         match presence {
-            Ok(Presence::Absent { evidence, bounded }) => {
+            Ok(Presence::Absent { evidence, residue_until: bounded }) => {
                 let seen = ProbeResult::Gone {
                     erased,
                     probed: evidence,
@@ -482,7 +482,7 @@ impl Answers {
                 };
                 self.all.push((i, Ok(seen)));
             }
-            Ok(Presence::Unsettled { evidence, again }) => {
+            Ok(Presence::NotDurable { evidence, retry_after: again }) => {
                 let seen = ProbeResult::Gone {
                     erased,
                     probed: evidence,
@@ -491,7 +491,7 @@ impl Answers {
                 };
                 self.all.push((i, Ok(seen)));
             }
-            Ok(Presence::StillThere) => {
+            Ok(Presence::Present) => {
                 self.fail(
                     i,
                     TargetError::new(

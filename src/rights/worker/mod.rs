@@ -66,7 +66,7 @@ use self::wakeups::Wakeups;
 use crate::log_fields::target_span;
 use domicile_api::names::HTTP_PORT;
 use domicile_api::names::rights::{Role, paths, role};
-use domicile_connectors::{self, Connector, Limits};
+use domicile_connectors::{self, Connector, ConnectorLimits};
 use domicile_ledger::Ledger;
 use domicile_ledger::sealing::Keyring;
 use domicile_ledger::workflow_file::{self, Target, Workflow};
@@ -396,10 +396,10 @@ impl Worker {
 
 /// Returns the connectors' timeouts. The connect timeout is shorter than the default, so that a
 /// recovered target is detected within seconds even if the previous attempt hangs.
-fn limits() -> Limits {
-    Limits {
+fn limits() -> ConnectorLimits {
+    ConnectorLimits {
         connect: Duration::from_secs(2),
-        ..Limits::default()
+        ..ConnectorLimits::default()
     }
 }
 

@@ -140,7 +140,7 @@ impl<'a> PieceWriter<'a> {
 }
 
 impl ExportWriter for PieceWriter<'_> {
-    fn record<'a>(
+    fn write_record<'a>(
         &'a mut self,
         collection: &'a str,
         record: &'a Value,
@@ -160,11 +160,11 @@ impl ExportWriter for PieceWriter<'_> {
         .boxed()
     }
 
-    fn file<'a>(&'a mut self, name: &'a str) -> BoxFuture<'a, Result<(), TargetError>> {
+    fn start_file<'a>(&'a mut self, name: &'a str) -> BoxFuture<'a, Result<(), TargetError>> {
         self.begin_file(name).boxed()
     }
 
-    fn bytes<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), TargetError>> {
+    fn write_bytes<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), TargetError>> {
         self.more_bytes(bytes).boxed()
     }
 }

@@ -108,7 +108,7 @@ pub fn decide_outcome(facts: &StepContext, before: Evidence, seen: ProbeResult) 
             if let Some(after) = settle.max(again) {
                 return StepOutcome::Settle(after, evidence);
             }
-            let residue = facts.residue.map(|r| r.until(facts.now));
+            let residue = facts.residue.map(|r| r.expires_at(facts.now));
             match bounded.into_iter().chain(residue).max() {
                 Some(until) => StepOutcome::Done(FinalOutcome::Bounded { until }, evidence),
                 None => StepOutcome::Done(FinalOutcome::Absent, evidence),
@@ -220,7 +220,7 @@ mod tests {
                     return Err(TestCaseError::fail("done without a probe"));
                 };
                 let bounds: Vec<_> =
-                    bounded.into_iter().chain(facts.residue.map(|r| r.until(facts.now))).collect();
+                    bounded.into_iter().chain(facts.residue.map(|r| r.expires_at(facts.now))).collect();
                 match outcome {
                     FinalOutcome::Absent => prop_assert!(bounds.is_empty()),
                     FinalOutcome::Bounded { until } => prop_assert!(bounds.iter().all(|b| *b <= until)),

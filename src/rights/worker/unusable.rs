@@ -7,7 +7,7 @@
 use futures::future::{BoxFuture, ready};
 
 use domicile_connectors::{
-    Answer, Connector, ExportWriter, TargetError, Presence, FailureReason, Residue, Subject,
+    SubjectResults, Connector, ExportWriter, TargetError, Presence, FailureReason, Residue, Subject,
 };
 use domicile_ledger::model::{Evidence, Finding};
 
@@ -31,7 +31,7 @@ impl Connector for Unusable {
     fn erase<'a>(
         &'a self,
         _: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Answer<Evidence>, TargetError>> {
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
         self.refuse()
     }
 
@@ -39,7 +39,7 @@ impl Connector for Unusable {
         &'a self,
         _: &'a [Subject<'a>],
         _: &'a [Evidence],
-    ) -> BoxFuture<'a, Result<Answer<Presence>, TargetError>> {
+    ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
         self.refuse()
     }
 

@@ -42,7 +42,7 @@ async fn erase_by_either(c: &dyn Connector, records: usize) {
         assert_eq!(&evidence.0["notSearchedBy"], unsearched);
     }
     let seen = probe(c, &subjects, &[]).await.unwrap();
-    assert_eq!(seen, [Ok(Presence::StillThere), Ok(Presence::StillThere)]);
+    assert_eq!(seen, [Ok(Presence::Present), Ok(Presence::Present)]);
 
     // With only the first subject in the batch, one of the rules has no value to search for.
     let mut evidence = erased(c, &subjects[..1]).await;

@@ -11,7 +11,7 @@ use std::sync::Mutex;
 
 use bytes::Bytes;
 use domicile::api::rights_targets::{SaslMechanism, Topic, TopicErasure, files};
-use domicile::connectors::{Connector, Limits, connect_within};
+use domicile::connectors::{Connector, ConnectorLimits, connect_within};
 use domicile::ledger::model::{Evidence, Identifiers};
 use domicile::ledger::workflow_file::{KafkaCluster, System, Target};
 use kafka_protocol::records::Compression;
@@ -221,13 +221,13 @@ impl Kafka {
         }
     }
 
-    pub fn connector_to(&self, target: &Target, limits: Limits) -> Box<dyn Connector> {
+    pub fn connector_to(&self, target: &Target, limits: ConnectorLimits) -> Box<dyn Connector> {
         let (none, folder) = (Path::new("/nonexistent"), self.credentials.path());
         connect_within(target, none, folder, "x", limits).unwrap()
     }
 
     /// Returns a connector for the given topics instead of the suite's.
-    pub fn connector_with(&self, topics: &[Topic], limits: Limits) -> Box<dyn Connector> {
+    pub fn connector_with(&self, topics: &[Topic], limits: ConnectorLimits) -> Box<dyn Connector> {
         self.write("other", PASSWORD);
         let target = self.target("other", SaslMechanism::ScramSha256, false, topics);
         self.connector_to(&target, limits)
@@ -265,7 +265,7 @@ impl World for Kafka {
         world
     }
 
-    fn withholding(&self, entries: &[&str], limits: Limits) -> Box<dyn Connector> {
+    fn withholding(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
         let topics = [
             topic("profiles", Some("customer-{customerId}")),
             topic("mails", Some("{email}")),

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use domicile::api::rights_targets::{SaslMechanism, Topic};
-use domicile::connectors::{Connector, Limits, Presence, FailureReason};
+use domicile::connectors::{Connector, ConnectorLimits, Presence, FailureReason};
 use domicile::ledger::model::{Evidence, Finding, Severity};
 use jiff::{SignedDuration, Timestamp};
 use kafka_protocol::protocol::StrBytes;
@@ -25,7 +25,7 @@ const HOUR: SignedDuration = SignedDuration::from_hours(1);
 fn bounded(seen: &Presence) -> SignedDuration {
     match seen {
         Presence::Absent {
-            bounded: Some(until),
+            residue_until: Some(until),
             ..
         } => until.duration_since(Timestamp::now()),
         _ => panic!("{seen:?}"),
@@ -83,7 +83,7 @@ async fn logins_and_rights_on_kafka() {
     assert_eq!(answers[0].as_ref().unwrap_err().reason, FailureReason::Refused);
     assert_eq!(
         probe(&*c, &people, &[]).await.unwrap(),
-        [Ok(Presence::StillThere)]
+        [Ok(Presence::Present)]
     );
     client.allow("profiles", &[4]).await;
     assert!(weights(&*c).await.is_empty());
@@ -303,8 +303,8 @@ async fn a_topic_too_large_to_be_read_through_on_kafka() {
     let key = &people[0].values("email")[0];
     let one = [record(key, Some(b"x"))];
     client.put("mails", 0, &one, Compression::None).await;
-    let hurried = Limits {
-        halving: Duration::ZERO,
+    let hurried = ConnectorLimits {
+        bisection: Duration::ZERO,
         ..LIMITS
     };
     let topics = [topic("mails", Some("{email}"))];
@@ -321,7 +321,7 @@ async fn a_topic_too_large_to_be_read_through_on_kafka() {
     client.put("mails", 1, &one, Compression::None).await;
     let seen = probe(&*c, &people, &evidence).await.unwrap();
     assert!(
-        seen[0] == Ok(Presence::StillThere) && is_absent(&seen[1]),
+        seen[0] == Ok(Presence::Present) && is_absent(&seen[1]),
         "{seen:?}"
     );
 
@@ -338,5 +338,5 @@ async fn a_topic_too_large_to_be_read_through_on_kafka() {
     let others: Vec<Record> = (0..10).map(|n| record(&n.to_string(), None)).collect();
     client.put("mails", 1, &others, Compression::None).await;
     let seen = probe(&*c, &people, &evidence).await.unwrap();
-    assert_eq!(seen[0], Ok(Presence::StillThere));
+    assert_eq!(seen[0], Ok(Presence::Present));
 }

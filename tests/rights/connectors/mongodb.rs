@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 
 use domicile::api::rights_targets::CollectionErasure;
-use domicile::connectors::{Connector, Limits, connect_within};
+use domicile::connectors::{Connector, ConnectorLimits, connect_within};
 use domicile::ledger::model::{Evidence, Identifiers};
 use domicile::ledger::workflow_file::{System, Target};
 use futures::TryStreamExt as _;
@@ -310,7 +310,7 @@ impl World for MongoDb {
         world
     }
 
-    fn withholding(&self, entries: &[&str], limits: Limits) -> Box<dyn Connector> {
+    fn withholding(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
         let target = with_withhold(target(rules()), entries);
         let none = Path::new("/nonexistent");
         connect_within(&target, none, self.credentials.path(), "x", limits).unwrap()

@@ -33,7 +33,7 @@ fn customer(id: &str) -> [Identifiers; 1] {
 /// evidence.
 async fn absent(c: &dyn domicile::connectors::Connector, people: &[Identifiers]) -> Evidence {
     match probe(c, people, &[]).await.unwrap().remove(0).unwrap() {
-        Presence::Absent { evidence, bounded } => {
+        Presence::Absent { evidence, residue_until: bounded } => {
             assert!(bounded.is_some(), "the oplog retains erased data");
             evidence
         }
@@ -156,7 +156,7 @@ async fn other_kinds_of_collections_are_erased_from_or_refused() {
         .unwrap_err();
     assert_eq!(failure.reason, FailureReason::Refused);
     let seen = probe(&*clearing, &customer("zoé"), &[]).await.unwrap();
-    assert_eq!(seen, [Ok(Presence::StillThere)]);
+    assert_eq!(seen, [Ok(Presence::Present)]);
 }
 
 fn said<'f>(found: &'f [Finding], words: &str) -> Option<&'f Severity> {

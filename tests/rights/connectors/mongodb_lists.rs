@@ -247,5 +247,5 @@ async fn nobody_is_lost_who_joins_meanwhile() {
     let room = all(&world, "rooms").await.remove(0);
     assert_eq!(room.get_array("members").unwrap().len(), 100);
     let seen = probe(&*c, &who("guest 7"), &[]).await.unwrap();
-    assert_eq!(seen, [Ok(Presence::StillThere)]);
+    assert_eq!(seen, [Ok(Presence::Present)]);
 }

@@ -9,7 +9,7 @@ use std::sync::{Mutex, OnceLock};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use domicile::api::rights_targets::TableErasure;
-use domicile::connectors::{Connector, Limits, connect_within};
+use domicile::connectors::{Connector, ConnectorLimits, connect_within};
 use domicile::ledger::model::{Evidence, Identifiers};
 use domicile::ledger::workflow_file::{System, Target};
 use mysql_async::prelude::Queryable as _;
@@ -366,7 +366,7 @@ impl<const IS_ORIGINAL: bool> World for Database<IS_ORIGINAL> {
         world
     }
 
-    fn withholding(&self, entries: &[&str], limits: Limits) -> Box<dyn Connector> {
+    fn withholding(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
         let target = with_withhold(target("shop", rules()), entries);
         let none = Path::new("/nonexistent");
         connect_within(&target, none, self.credentials.path(), "x", limits).unwrap()

@@ -59,7 +59,7 @@ async fn nobody_goes_whose_identifier_only_looks_the_same() {
     assert!(is_absent(&seen[0]));
     assert_eq!(
         seen[1..],
-        [Ok(Presence::StillThere), Ok(Presence::StillThere)]
+        [Ok(Presence::Present), Ok(Presence::Present)]
     );
     let c = world.by(vec![rule("b", "code", "code", &[])]);
     erased(&*c, &by("code", "12")).await;
@@ -315,7 +315,7 @@ async fn logs_are_copies() {
     let person = by("id", "1");
     let evidence = erased(&*c, &person).await;
     let seen = probe(&*c, &person, &evidence).await.unwrap().remove(0);
-    let Ok(Presence::Absent { bounded, .. }) = seen else {
+    let Ok(Presence::Absent { residue_until: bounded, .. }) = seen else {
         panic!("{seen:?}");
     };
     let days = |bounded: Option<jiff::Timestamp>| {
@@ -331,7 +331,7 @@ async fn logs_are_copies() {
     // A global privilege applies only to new sessions.
     let c = world.of(&target("shop", vec![rule("a", "id", "id", &[])]));
     let seen = probe(&*c, &person, &evidence).await.unwrap().remove(0);
-    let Ok(Presence::Absent { bounded, evidence }) = seen else {
+    let Ok(Presence::Absent { residue_until: bounded, evidence }) = seen else {
         panic!("{seen:?}");
     };
     assert_eq!(days(bounded), 99 + 2 * 33, "{evidence:?}");
@@ -356,7 +356,7 @@ async fn a_commit_that_isnt_on_the_disk_is_awaited() {
     let evidence = erased(&*c, &by("id", "1")).await;
     let seen = probe(&*c, &by("id", "1"), &evidence).await.unwrap();
     assert!(
-        matches!(seen[0], Ok(Presence::Unsettled { .. })),
+        matches!(seen[0], Ok(Presence::NotDurable { .. })),
         "{seen:?}"
     );
 }

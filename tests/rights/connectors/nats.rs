@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 
 use async_nats::{Client, ConnectOptions};
-use domicile::connectors::{Connector, Limits, connect_within};
+use domicile::connectors::{Connector, ConnectorLimits, connect_within};
 use domicile::ledger::model::{Evidence, Identifiers};
 use domicile::ledger::workflow_file::{System, Target};
 use futures::StreamExt as _;
@@ -255,14 +255,14 @@ impl Nats {
     /// Returns a connector with a long response timeout, for responses of several megabytes on a
     /// loaded machine.
     pub fn patient_connector(&self) -> Box<dyn Connector> {
-        let limits = Limits {
-            answer: LIMITS.whole,
+        let limits = ConnectorLimits {
+            response: LIMITS.operation,
             ..LIMITS
         };
         self.connect_with(&target("orders", "ORDERS", &SUBJECTS), limits)
     }
 
-    fn connect_with(&self, target: &Target, limits: Limits) -> Box<dyn Connector> {
+    fn connect_with(&self, target: &Target, limits: ConnectorLimits) -> Box<dyn Connector> {
         let none = Path::new("/nonexistent");
         connect_within(target, none, self.credentials.path(), "x", limits).unwrap()
     }
@@ -303,7 +303,7 @@ impl World for Nats {
         Self::with(orders()).await
     }
 
-    fn withholding(&self, entries: &[&str], limits: Limits) -> Box<dyn Connector> {
+    fn withholding(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
         self.connect_with(
             &with_withhold(target("orders", "ORDERS", &SUBJECTS), entries),
             limits,

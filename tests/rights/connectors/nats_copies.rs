@@ -50,7 +50,7 @@ async fn bytes_leave_the_files_at_once() {
     assert!(world.server.has_on_disk(&other.values("customerId")[0]));
     // The server could still crash before the erasure is flushed to disk.
     let seen = probe(&*c, &people, &evidence).await.unwrap();
-    let Ok(Presence::Unsettled { again, .. }) = &seen[0] else {
+    let Ok(Presence::NotDurable { retry_after: again, .. }) = &seen[0] else {
         panic!("{seen:?}");
     };
     assert!(*again <= Duration::from_secs(60) && *again > Duration::from_secs(50));
@@ -62,10 +62,10 @@ async fn bytes_leave_the_files_at_once() {
         let seen = probe(&*world.connect(&said), &people, &later)
             .await
             .unwrap();
-        let Ok(Presence::Absent { bounded, evidence }) = &seen[0] else {
+        let Ok(Presence::Absent { residue_until: bounded, evidence }) = &seen[0] else {
             panic!("{seen:?}");
         };
-        let until = Residue { days }.until(Timestamp::now());
+        let until = Residue { days }.expires_at(Timestamp::now());
         let off = bounded.unwrap().duration_since(until).abs();
         assert!(off < SignedDuration::from_secs(60), "{off:?}");
         assert_eq!(evidence.0.contains_key("residue"), days == 30);
@@ -120,7 +120,7 @@ async fn a_streams_settings_say_what_can_be_done() {
     assert_eq!(findings[0].severity, Severity::Blocking);
     assert!(findings[0].detail.contains("sealed"), "{findings:?}");
     let seen = probe(&*c, &people, &evidence).await.unwrap();
-    assert_eq!(seen, [Ok(Presence::StillThere)]);
+    assert_eq!(seen, [Ok(Presence::Present)]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -222,17 +222,17 @@ async fn a_replica_that_is_away_keeps_a_step_open() {
     until("all replicas have the erasure", async || {
         matches!(
             seen(&evidence[0]).await,
-            Some(Presence::Absent { bounded: None, .. })
+            Some(Presence::Absent { residue_until: None, .. })
         )
     })
     .await;
     servers[2].stop();
     until("the stopped replica is reported", async || {
-        matches!(seen(&evidence[0]).await, Some(Presence::Unsettled { .. }))
+        matches!(seen(&evidence[0]).await, Some(Presence::NotDurable { .. }))
     })
     .await;
     let long_ago = earlier(&evidence[0], 3600);
-    let Some(Presence::Absent { bounded, evidence }) = seen(&long_ago).await else {
+    let Some(Presence::Absent { residue_until: bounded, evidence }) = seen(&long_ago).await else {
         panic!("the probe still waits for the replica after an hour");
     };
     assert!(bounded.is_some());

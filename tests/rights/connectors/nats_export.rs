@@ -64,7 +64,7 @@ async fn messages_are_what_they_bring() {
 struct Feeder(Client, usize);
 
 impl ExportWriter for Feeder {
-    fn record<'a>(&'a mut self, _: &'a str, _: &'a Value) -> BoxFuture<'a, Result<(), TargetError>> {
+    fn write_record<'a>(&'a mut self, _: &'a str, _: &'a Value) -> BoxFuture<'a, Result<(), TargetError>> {
         self.1 += 1;
         async {
             publish(&self.0, "orders.1.more", "x").await;
@@ -73,11 +73,11 @@ impl ExportWriter for Feeder {
         .boxed()
     }
 
-    fn file<'a>(&'a mut self, _: &'a str) -> BoxFuture<'a, Result<(), TargetError>> {
+    fn start_file<'a>(&'a mut self, _: &'a str) -> BoxFuture<'a, Result<(), TargetError>> {
         async { Ok(()) }.boxed()
     }
 
-    fn bytes<'a>(&'a mut self, _: &'a [u8]) -> BoxFuture<'a, Result<(), TargetError>> {
+    fn write_bytes<'a>(&'a mut self, _: &'a [u8]) -> BoxFuture<'a, Result<(), TargetError>> {
         async { Ok(()) }.boxed()
     }
 }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use async_nats::Request;
-use domicile::connectors::{Limits, Presence, FailureReason, connect_within};
+use domicile::connectors::{ConnectorLimits, Presence, FailureReason, connect_within};
 use domicile::ledger::model::Severity;
 use futures::future::join_all;
 use serde_json::json;
@@ -32,7 +32,7 @@ async fn a_large_batch_in_a_large_stream() {
     }
     let connector = world.patient_connector();
     let seen = probe(&*connector, &people, &[]).await.unwrap();
-    assert!(seen.iter().all(|s| *s == Ok(Presence::StillThere)));
+    assert!(seen.iter().all(|s| *s == Ok(Presence::Present)));
     let evidence = erased(&*connector, &people).await;
     for evidence in &evidence {
         assert_eq!(evidence.0["messages"]["orders.{customerId}.>"], 4);
@@ -143,7 +143,7 @@ async fn what_the_user_may_not_do_is_found_before_anybody_asks() {
     let begun = std::time::Instant::now();
     let answers = erase(&*c, &[person(1)]).await.unwrap();
     assert_eq!(answers[0].as_ref().unwrap_err().reason, FailureReason::Refused);
-    assert!(begun.elapsed() < LIMITS.answer / 2);
+    assert!(begun.elapsed() < LIMITS.response / 2);
     assert_eq!(world.everything().await, before);
 }
 
@@ -178,7 +178,7 @@ async fn what_the_url_may_be() {
     let several = format!("nats://admin:admin@{0}:1,{0}:{PORT}", world.server.address);
     write_url(dir, "orders", &several);
     let seen = probe(&*world.connector(), &people, &[]).await.unwrap();
-    assert_eq!(seen, [Ok(Presence::StillThere)]);
+    assert_eq!(seen, [Ok(Presence::Present)]);
     assert!(!crate::log::logged().contains("geheim"));
 }
 
@@ -229,8 +229,8 @@ async fn tls_is_verified_and_a_token_will_do() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn work_has_an_end() {
     let world = Nats::new().await;
-    let limits = Limits {
-        whole: Duration::ZERO,
+    let limits = ConnectorLimits {
+        operation: Duration::ZERO,
         ..LIMITS
     };
     let (orders, dir) = (

@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 
 use domicile::api::rights_targets::IndexErasure;
-use domicile::connectors::{Connector, Limits, connect_within};
+use domicile::connectors::{Connector, ConnectorLimits, connect_within};
 use domicile::ledger::model::{Evidence, Identifiers};
 use domicile::ledger::workflow_file::{System, Target};
 use nix::sys::signal::{Signal, kill};
@@ -366,7 +366,7 @@ impl World for OpenSearch {
         world
     }
 
-    fn withholding(&self, entries: &[&str], limits: Limits) -> Box<dyn Connector> {
+    fn withholding(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
         let (none, folder) = (Path::new("/nonexistent"), self.credentials.path());
         let target = with_withhold(target("search", &Self::rules()), entries);
         connect_within(&target, none, folder, "x", limits).unwrap()

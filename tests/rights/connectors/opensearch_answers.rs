@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use domicile::connectors::{Limits, Presence, FailureReason};
+use domicile::connectors::{ConnectorLimits, Presence, FailureReason};
 use domicile::ledger::model::{Identifiers, Severity};
 
 use super::opensearch_fake::{Fake, Odd};
@@ -55,7 +55,7 @@ async fn people_are_counted_deleted_and_counted_again() {
         ["POST /below/orders/_refresh", "POST /below/orders/_search"]
     );
     let still = probe(&*c, &[person(7_301_994_003)], &[]).await.unwrap();
-    assert_eq!(still, [Ok(Presence::StillThere)]);
+    assert_eq!(still, [Ok(Presence::Present)]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -144,7 +144,7 @@ async fn a_deletion_that_takes_too_long_is_cancelled() {
             .then(|| (0, String::new()))
     });
     let answer = Duration::from_millis(500);
-    let c = fake.connector(Limits { answer, ..LIMITS });
+    let c = fake.connector(ConnectorLimits { response: answer, ..LIMITS });
     let failure = erase(&*c, &[person(1)]).await.unwrap_err();
     assert_eq!(
         (failure.reason, failure.maybe_applied),
@@ -159,11 +159,11 @@ async fn a_silent_server_costs_a_bounded_time() {
     let fake = Fake::with(&[1]).await;
     fake.answers(|_| Some((0, String::new())));
     let whole = Duration::from_millis(500);
-    let c = fake.connector(Limits { whole, ..LIMITS });
+    let c = fake.connector(ConnectorLimits { operation: whole, ..LIMITS });
     let begun = Instant::now();
     let failure = probe(&*c, &[person(1)], &[]).await.unwrap_err();
     assert_eq!(failure.reason, FailureReason::Timeout);
-    assert!(begun.elapsed() < LIMITS.answer);
+    assert!(begun.elapsed() < LIMITS.response);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -227,9 +227,9 @@ async fn what_a_user_may_not_is_found_before_anybody_asks() {
 async fn documents_are_handed_on_in_portions_that_fit() {
     let fake = Fake::with(&[2]).await;
     // Transferring 17 MiB can be slow on a loaded machine.
-    let c = fake.connector(Limits {
-        answer: 4 * LIMITS.whole,
-        whole: 4 * LIMITS.whole,
+    let c = fake.connector(ConnectorLimits {
+        response: 4 * LIMITS.operation,
+        operation: 4 * LIMITS.operation,
         ..LIMITS
     });
     // A page of 100 large documents would exceed the size limit, but a single document does not.

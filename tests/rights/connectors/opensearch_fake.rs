@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
 
-use domicile::connectors::{Connector, Limits, connect_within};
+use domicile::connectors::{Connector, ConnectorLimits, connect_within};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -92,7 +92,7 @@ impl Fake {
         Self { state, credentials }
     }
 
-    pub fn connector(&self, limits: Limits) -> Box<dyn Connector> {
+    pub fn connector(&self, limits: ConnectorLimits) -> Box<dyn Connector> {
         let rules = [rule("orders", &[("id", "customerId")])];
         let (none, folder) = (
             std::path::Path::new("/nonexistent"),

@@ -65,10 +65,10 @@ async fn fields_of_every_kind_on_opensearch() {
     };
     assert_eq!(
         found("number", "7301994001").await,
-        Ok(Presence::StillThere)
+        Ok(Presence::Present)
     );
-    assert_eq!(found("small", " 012").await, Ok(Presence::StillThere));
-    assert_eq!(found("folded", "ada").await, Ok(Presence::StillThere));
+    assert_eq!(found("small", " 012").await, Ok(Presence::Present));
+    assert_eq!(found("folded", "ada").await, Ok(Presence::Present));
     // A value longer than `ignore_above` is not indexed, and the `null_value` would match every
     // document whose value is null.
     assert_eq!(found("short", "7301994001").await, Err(FailureReason::Identifier));

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use domicile::connectors::{Connector, Limits};
+use domicile::connectors::{Connector, ConnectorLimits};
 use domicile::ledger::model::Identifiers;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -158,9 +158,9 @@ impl Tally {
 }
 
 async fn lane(seeds: impl Iterator<Item = u64>) -> Tally {
-    let limits = Limits {
-        answer: Duration::from_millis(200),
-        halving: Duration::from_secs(1),
+    let limits = ConnectorLimits {
+        response: Duration::from_millis(200),
+        bisection: Duration::from_secs(1),
         ..LIMITS
     };
     let fake = Fake::with(&[]).await;

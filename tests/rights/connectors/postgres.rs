@@ -10,7 +10,7 @@ use std::process::Command;
 use std::sync::Mutex;
 
 use domicile::api::rights_targets::TableErasure;
-use domicile::connectors::{Connector, Limits, connect_within};
+use domicile::connectors::{Connector, ConnectorLimits, connect_within};
 use domicile::ledger::model::{Evidence, Identifiers};
 use domicile::ledger::workflow_file::{System, Target};
 use domicile::shared::postgres::{PgConnector, StoreDatabase};
@@ -339,7 +339,7 @@ impl Postgres {
         )
     }
 
-    pub fn of(&self, target: &Target, limits: Limits) -> Box<dyn Connector> {
+    pub fn of(&self, target: &Target, limits: ConnectorLimits) -> Box<dyn Connector> {
         connect_within(
             target,
             self.tls.path(),
@@ -360,7 +360,7 @@ impl World for Postgres {
         world
     }
 
-    fn withholding(&self, entries: &[&str], limits: Limits) -> Box<dyn Connector> {
+    fn withholding(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
         let store = self.database(&[&self.server.address]);
         self.of(
             &with_withhold(target("app", Some(store), rules()), entries),

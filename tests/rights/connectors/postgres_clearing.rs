@@ -65,7 +65,7 @@ async fn what_may_not_be_null_becomes_nobodys() {
             .sql(&format!("UPDATE invoice SET {change} WHERE id = 1"))
             .await;
         let seen = probe(&*c, &[id("eva")], &[]).await.unwrap();
-        assert_eq!(seen, [Ok(Presence::StillThere)], "{change}");
+        assert_eq!(seen, [Ok(Presence::Present)], "{change}");
         let evidence = erased(&*c, &[id("eva")]).await;
         proven(&*c, &[id("eva")], &evidence).await;
     }
@@ -118,7 +118,7 @@ async fn enum_columns_are_set_to_a_label() {
     for rules in [vec![by_customer.clone()], vec![by_customer, by_alias]] {
         let c = w.by(rules);
         let seen = probe(&*c, &[id("eva")], &[]).await.unwrap();
-        assert_eq!(seen, [Ok(Presence::StillThere)]);
+        assert_eq!(seen, [Ok(Presence::Present)]);
         let evidence = erased(&*c, &[id("eva")]).await;
         proven(&*c, &[id("eva")], &evidence).await;
         assert_eq!(

@@ -184,7 +184,7 @@ struct Meddler<'w> {
 }
 
 impl ExportWriter for Meddler<'_> {
-    fn record<'a>(&'a mut self, _: &'a str, _: &'a Value) -> BoxFuture<'a, Result<(), TargetError>> {
+    fn write_record<'a>(&'a mut self, _: &'a str, _: &'a Value) -> BoxFuture<'a, Result<(), TargetError>> {
         async {
             if self.records.fetch_add(1, Ordering::Relaxed) == 0 {
                 self.world
@@ -197,11 +197,11 @@ impl ExportWriter for Meddler<'_> {
         .boxed()
     }
 
-    fn file<'a>(&'a mut self, _: &'a str) -> BoxFuture<'a, Result<(), TargetError>> {
+    fn start_file<'a>(&'a mut self, _: &'a str) -> BoxFuture<'a, Result<(), TargetError>> {
         async { Ok(()) }.boxed()
     }
 
-    fn bytes<'a>(&'a mut self, _: &'a [u8]) -> BoxFuture<'a, Result<(), TargetError>> {
+    fn write_bytes<'a>(&'a mut self, _: &'a [u8]) -> BoxFuture<'a, Result<(), TargetError>> {
         async { Ok(()) }.boxed()
     }
 }

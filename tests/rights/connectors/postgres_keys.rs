@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use domicile::api::rights_targets::TableErasure;
-use domicile::connectors::{Limits, Presence, FailureReason};
+use domicile::connectors::{ConnectorLimits, Presence, FailureReason};
 use domicile::ledger::model::{Identifiers, Severity};
 
 use super::postgres::{Postgres, rule, taken, target, world};
@@ -36,7 +36,7 @@ async fn one_of_two(w: &Postgres, rules: Vec<TableErasure>) {
     assert_eq!(left.len(), before - tables, "{left:?}");
     assert!(left.iter().all(|l| !l.contains("Eva")), "{left:?}");
     let seen = probe(&*c, &[id("2")], &[]).await.unwrap();
-    assert_eq!(seen, [Ok(Presence::StillThere)]);
+    assert_eq!(seen, [Ok(Presence::Present)]);
 }
 
 /// Both rows of a foreign key cycle are deleted, for every `ON DELETE` action and either order of
@@ -130,7 +130,7 @@ async fn what_is_kept_still_leads_to_what_goes() {
         .sql("INSERT INTO ticket VALUES (23, 11, 'Eva')")
         .await;
     let seen = probe(&*c, &[id("1")], &evidence).await.unwrap();
-    assert_eq!(seen, [Ok(Presence::StillThere)]);
+    assert_eq!(seen, [Ok(Presence::Present)]);
     let evidence = erased(&*c, &[id("1")]).await;
     assert_eq!(taken(&evidence[0]), ["ticket 1"]);
 }
@@ -311,9 +311,9 @@ async fn a_followed_row_that_is_changed_meanwhile_goes_all_the_same() {
         following("ticket", "booking", "booking"),
         rule("ticket", "name", "id", &[]),
     ];
-    let limits = Limits {
+    let limits = ConnectorLimits {
         lock: Duration::from_secs(20),
-        answer: Duration::from_secs(30),
+        response: Duration::from_secs(30),
         ..LIMITS
     };
     let database = w.database(&[&w.server.address]);
@@ -423,9 +423,9 @@ async fn a_row_that_becomes_somebody_elses_meanwhile_stays() {
          INSERT INTO letter VALUES (1, 'eva', 'bob', 'Eva'), (2, 'bob', 'eva', 'Eva'), (3, 'eva', 'eva', 'Eva')",
     )
     .await;
-    let limits = Limits {
+    let limits = ConnectorLimits {
         lock: Duration::from_secs(20),
-        answer: Duration::from_secs(30),
+        response: Duration::from_secs(30),
         ..LIMITS
     };
     // Test a single rule, and two rules of which one keeps its rows.

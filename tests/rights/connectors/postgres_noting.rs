@@ -56,7 +56,7 @@ async fn a_request_waits_until_the_backups_have_whom_it_erased() {
         ["eva", "nobody"].map(|id| identifiers(&[("id", id)]))
     );
     let seen = probe(&*c, &people, &evidence).await.unwrap();
-    let waits = |seen: &Result<Presence, _>| matches!(seen, Ok(Presence::Unsettled { .. }));
+    let waits = |seen: &Result<Presence, _>| matches!(seen, Ok(Presence::NotDurable { .. }));
     assert!(seen.iter().all(waits), "{seen:?}");
     w.server.sql("UPDATE domicile.erased SET object = 1").await;
     proven(&*c, &people, &evidence).await;

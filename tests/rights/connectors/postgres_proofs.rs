@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use domicile::connectors::{Connector, TargetError, Limits, Presence, FailureReason, connect_within};
+use domicile::connectors::{Connector, TargetError, ConnectorLimits, Presence, FailureReason, connect_within};
 use domicile::ledger::model::{Evidence, Identifiers};
 use nix::sys::signal::Signal;
 
@@ -188,7 +188,7 @@ async fn what_turns_a_delete_into_nothing_is_caught() {
     let evidence = erased(&*c, &[id("1")]).await;
     assert_eq!(
         probe(&*c, &[id("1")], &evidence).await.unwrap(),
-        [Ok(Presence::StillThere)]
+        [Ok(Presence::Present)]
     );
     let c = w.by(vec![rule("r", "id", "id", &[])]);
     assert_eq!(
@@ -227,16 +227,16 @@ async fn a_locked_row_holds_up_only_its_person() {
         .await
         .unwrap();
     // Use long timeouts, so that a loaded machine is not mistaken for a lock.
-    let limits = Limits {
-        answer: Duration::from_secs(30),
-        halving: Duration::from_secs(30),
+    let limits = ConnectorLimits {
+        response: Duration::from_secs(30),
+        bisection: Duration::from_secs(30),
         ..LIMITS
     };
     let database = w.database(&[&w.server.address]);
     let c = w.of(&target("app", Some(database), rules()), limits);
     let begun = Instant::now();
     let answers = erase(&*c, &people).await.unwrap();
-    assert!(begun.elapsed() < limits.halving, "{:?}", begun.elapsed());
+    assert!(begun.elapsed() < limits.bisection, "{:?}", begun.elapsed());
     for (n, answer) in answers.iter().enumerate() {
         match answer {
             Ok(_) => assert_ne!(n, 5),
@@ -259,7 +259,7 @@ async fn a_locked_row_holds_up_only_its_person() {
             .all(|a| a.as_ref().is_err_and(|f| f.reason == FailureReason::Locked))
     );
     assert!(
-        begun.elapsed() < limits.halving + limits.answer,
+        begun.elapsed() < limits.bisection + limits.response,
         "{:?}",
         begun.elapsed()
     );
@@ -273,7 +273,7 @@ async fn a_locked_row_holds_up_only_its_person() {
 fn gone(seen: &Result<Presence, TargetError>) -> (&Evidence, i64) {
     let Ok(Presence::Absent {
         evidence,
-        bounded: Some(until),
+        residue_until: Some(until),
     }) = seen
     else {
         panic!("{seen:?}")

@@ -34,7 +34,7 @@ async fn hidden_rows_are_reached_or_the_table_is_refused() {
 
     set("BYPASSRLS").await;
     let seen = probe(&*c, &eva, &[]).await.unwrap();
-    assert_eq!(seen, [Ok(Presence::StillThere)]);
+    assert_eq!(seen, [Ok(Presence::Present)]);
     let (evidence, _) = exported(&*c, &eva[0]).await;
     let rows = &evidence.0["rows"];
     assert_eq!((&rows["doc"], &rows["note"]), (&2.into(), &1.into()));

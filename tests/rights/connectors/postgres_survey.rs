@@ -360,7 +360,7 @@ async fn a_listed_materialized_view_is_gone_when_it_is_refreshed() {
     let evidence = erased(&*c, &people).await;
     assert_eq!(evidence[0].0["rows"], json!({"letters": 0, "people": 1}));
     let seen = probe(&*c, &people, &evidence).await.unwrap();
-    assert_eq!(seen, [Ok(Presence::StillThere)]);
+    assert_eq!(seen, [Ok(Presence::Present)]);
     w.server.sql("REFRESH MATERIALIZED VIEW letters").await;
     let seen = probe(&*c, &people, &evidence).await.unwrap();
     let Ok(Presence::Absent { evidence, .. }) = &seen[0] else {

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use domicile::connectors::{Connector, Limits, Presence, FailureReason};
+use domicile::connectors::{Connector, ConnectorLimits, Presence, FailureReason};
 use domicile::ledger::model::{Identifiers, Severity};
 use serde_json::{Value, json};
 
@@ -54,10 +54,10 @@ fn connector(w: &Postgres, rules: Value) -> Box<dyn Connector> {
     let rules = serde_json::from_value(rules).unwrap();
     // Many tenants take thousands of round trips, which must not time out on a loaded machine.
     let timeout = Duration::from_secs(600);
-    let limits = Limits {
-        answer: timeout,
-        whole: timeout,
-        ..Limits::default()
+    let limits = ConnectorLimits {
+        response: timeout,
+        operation: timeout,
+        ..ConnectorLimits::default()
     };
     w.of(&target("app", Some(database), rules), limits)
 }
@@ -99,7 +99,7 @@ async fn erase_from_tenants(count: u32) {
         .sql("INSERT INTO t9.contact VALUES (7, 'eva')")
         .await;
     let seen = probe(&*c, &eva(), &evidence).await.unwrap();
-    assert_eq!(seen, [Ok(Presence::StillThere)]);
+    assert_eq!(seen, [Ok(Presence::Present)]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -143,7 +143,7 @@ async fn a_new_tenant_is_never_missed() {
     refused("cannot use schema t.*").await;
     w.server.sql(&grant(odd)).await;
     let seen = probe(&*c, &eva(), &evidence).await.unwrap();
-    assert_eq!(seen, [Ok(Presence::StillThere)]);
+    assert_eq!(seen, [Ok(Presence::Present)]);
     let again = erased(&*c, &eva()).await;
     assert_eq!(taken(&again[0]), ["t*.contact 1", "t*.note 1"]);
     assert_eq!(w.server.value("SELECT count(*) FROM other.note").await, "2");

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 
-use domicile::connectors::{Connector, Limits, connect_within};
+use domicile::connectors::{Connector, ConnectorLimits, connect_within};
 use domicile::ledger::model::{Evidence, Identifiers};
 use domicile::ledger::workflow_file::{System, Target};
 use nix::sys::signal::{Signal, kill};
@@ -256,7 +256,7 @@ impl World for Redis {
         Self::with(&[]).await
     }
 
-    fn withholding(&self, entries: &[&str], limits: Limits) -> Box<dyn Connector> {
+    fn withholding(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
         let target = with_withhold(target("cache", &KEYS), entries);
         let none = Path::new("/nonexistent");
         connect_within(&target, none, self.credentials.path(), "x", limits).unwrap()

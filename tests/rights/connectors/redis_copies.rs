@@ -26,7 +26,7 @@ async fn gone(
     evidence: &[Evidence],
 ) -> (Evidence, Option<Timestamp>) {
     match look(c, people, evidence).await {
-        Presence::Absent { evidence, bounded } => (evidence, bounded),
+        Presence::Absent { evidence, residue_until: bounded } => (evidence, bounded),
         other => panic!("{other:?}"),
     }
 }
@@ -39,7 +39,7 @@ async fn returning(
     evidence: &[Evidence],
 ) -> (Evidence, Duration) {
     match look(c, people, evidence).await {
-        Presence::Unsettled { evidence, again } => (evidence, again),
+        Presence::NotDurable { evidence, retry_after: again } => (evidence, again),
         other => panic!("{other:?}"),
     }
 }
@@ -70,7 +70,7 @@ async fn who_comes_back_after_a_crash_was_never_said_to_be_gone() {
     world.down().await;
     world.up().await;
     assert!(world.left(&people[0]).await > 0, "the snapshot was read");
-    assert_eq!(look(&*c, &people, &evidence).await, Presence::StillThere);
+    assert_eq!(look(&*c, &people, &evidence).await, Presence::Present);
     let evidence = erased(&*c, &people).await;
     assert_eq!(evidence[0].found(), Some(true));
     returning(&*c, &people, &evidence).await;
@@ -147,7 +147,7 @@ async fn a_server_that_never_saves_is_asked_to_if_its_user_may() {
     until("the snapshot is written", async || {
         matches!(
             look(&*c, &people, &long_ago).await,
-            Presence::Absent { bounded: None, .. }
+            Presence::Absent { residue_until: None, .. }
         )
     })
     .await;

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use domicile::connectors::{Connector, Limits, Presence, FailureReason, connect_within};
+use domicile::connectors::{Connector, ConnectorLimits, Presence, FailureReason, connect_within};
 use domicile::ledger::model::Severity;
 
 use super::redis::{KEYS, Redis, Server, all_keys, target, write_url};
@@ -101,8 +101,8 @@ async fn a_walk_has_an_end() {
         pipeline.set(format!("x:{n}"), 1).ignore();
     }
     let _: () = pipeline.query_async(&mut c).await.unwrap();
-    let limits = Limits {
-        whole: Duration::ZERO,
+    let limits = ConnectorLimits {
+        operation: Duration::ZERO,
         ..LIMITS
     };
     let c: Box<dyn Connector> = connect_within(
@@ -159,7 +159,7 @@ async fn what_the_url_may_be() {
     );
     world.mend();
     let seen = probe(&*world.connector(), &people, &[]).await.unwrap();
-    assert_eq!(seen, [Ok(Presence::StillThere)]);
+    assert_eq!(seen, [Ok(Presence::Present)]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -10,7 +10,7 @@ use axum::body::Body;
 use axum::http::Request;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use domicile::connectors::{Connector, Limits, connect_within};
+use domicile::connectors::{Connector, ConnectorLimits, connect_within};
 use domicile::ledger::model::{Evidence, Identifiers};
 use domicile::ledger::workflow_file::{ObjectStore, System, Target};
 use http_body_util::BodyExt as _;
@@ -326,7 +326,7 @@ impl Bucket {
         self.connector_within(target, LIMITS)
     }
 
-    pub fn connector_within(&self, target: &Target, limits: Limits) -> Box<dyn Connector> {
+    pub fn connector_within(&self, target: &Target, limits: ConnectorLimits) -> Box<dyn Connector> {
         let none = Path::new("/nonexistent");
         connect_within(target, none, self.credentials.path(), "x", limits).unwrap()
     }
@@ -385,7 +385,7 @@ impl World for Bucket {
         Self::with(&[("x-amz-bucket-object-lock-enabled", "true")]).await
     }
 
-    fn withholding(&self, entries: &[&str], limits: Limits) -> Box<dyn Connector> {
+    fn withholding(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
         self.connector_within(&with_withhold(target(&self.endpoint()), entries), limits)
     }
 

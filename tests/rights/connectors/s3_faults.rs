@@ -245,7 +245,7 @@ async fn copies_in_other_buckets_are_said() {
     let c = store.connector();
     let seen = probe(&*c, &[person(1)], &[]).await.unwrap().remove(0);
     match seen.unwrap() {
-        Presence::Absent { bounded, evidence } => {
+        Presence::Absent { residue_until: bounded, evidence } => {
             assert!(bounded.is_some());
             assert_eq!(evidence.0["copiedTo"][0], "mirror");
         }
@@ -289,7 +289,7 @@ async fn a_store_without_versions_is_asked_for_objects() {
     let c = store.connector();
     assert_eq!(
         probe(&*c, &people, &[]).await.unwrap(),
-        [Ok(Presence::StillThere)]
+        [Ok(Presence::Present)]
     );
     assert!(erase(&*c, &people).await.unwrap()[0].is_ok());
     assert!(matches!(

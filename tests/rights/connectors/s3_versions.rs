@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use domicile::connectors::{TargetError, Limits, Presence, FailureReason};
+use domicile::connectors::{TargetError, ConnectorLimits, Presence, FailureReason};
 use domicile::ledger::model::{Identifiers, Severity};
 use domicile::ledger::workflow_file::{System, Target};
 use jiff::{SignedDuration, Timestamp};
@@ -63,7 +63,7 @@ async fn pages_of_versions_are_all_erased() {
     }
     let before = bucket.left(&other).await;
     // On a busy machine, a thousand versions take longer than the suite's timeouts.
-    let c = bucket.connector_within(&target(&bucket.endpoint()), Limits::default());
+    let c = bucket.connector_within(&target(&bucket.endpoint()), ConnectorLimits::default());
     let evidence = erased(&*c, std::slice::from_ref(&one)).await;
     assert_eq!(Bucket::removed(&evidence[0]), 1380);
     assert_eq!(bucket.left(&one).await, 0);
@@ -106,7 +106,7 @@ async fn a_short_lock_is_waited_for() {
         // Readers cannot see the object, however often the erasure is repeated.
         assert!(!is_readable(&bucket, &object).await);
         match one(probe(&*c, &people, &evidence).await).await.unwrap() {
-            Presence::Unsettled { again, evidence } => {
+            Presence::NotDurable { retry_after: again, evidence } => {
                 assert!(again < Duration::from_secs(10), "{again:?}");
                 assert_eq!(evidence.0["lockedVersions"], 1);
             }
@@ -116,7 +116,7 @@ async fn a_short_lock_is_waited_for() {
     // The locked version and the delete marker that hides it remain.
     assert_eq!(bucket.left(&people[0]).await, 2);
     until("the lock expires", async || {
-        one(probe(&*c, &people, &[]).await).await == Ok(Presence::StillThere)
+        one(probe(&*c, &people, &[]).await).await == Ok(Presence::Present)
     })
     .await;
     let evidence = erased(&*c, &people).await;
@@ -153,7 +153,7 @@ async fn a_long_lock_bounds_the_end_if_something_removes_what_it_held() {
         <NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays></NoncurrentVersionExpiration></Rule></LifecycleConfiguration>";
     bucket.set("", &[("lifecycle", "")], rule).await;
     match one(probe(&*c, &people, &[]).await).await.unwrap() {
-        Presence::Absent { bounded, evidence } => {
+        Presence::Absent { residue_until: bounded, evidence } => {
             assert_eq!(bounded, Some(until + SignedDuration::from_hours(48)));
             assert_eq!(evidence.0["lockedUntil"], until.to_string());
         }
@@ -181,7 +181,7 @@ async fn a_legal_hold_is_said_and_the_rest_is_erased() {
     }
     // The probe also reports the subject as present.
     let seen = one(probe(&*c, &people, &[]).await).await;
-    assert_eq!(seen, Ok(Presence::StillThere));
+    assert_eq!(seen, Ok(Presence::Present));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

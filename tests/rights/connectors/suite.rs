@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use domicile::connectors::{
-    Answer, Connector, ExportWriter, TargetError, Limits, Presence, FailureReason, Subject,
+    SubjectResults, Connector, ExportWriter, TargetError, ConnectorLimits, Presence, FailureReason, Subject,
 };
 use domicile::ledger::model::{Evidence, Identifiers};
 use futures::FutureExt as _;
@@ -30,13 +30,13 @@ pub use self::withholding::*;
 pub const CANARY: &str = "canary7301994";
 
 /// Short timeouts, so that tests that run into them finish quickly.
-pub const LIMITS: Limits = Limits {
+pub const LIMITS: ConnectorLimits = ConnectorLimits {
     connect: Duration::from_secs(5),
-    answer: Duration::from_secs(6),
+    response: Duration::from_secs(6),
     lock: Duration::from_millis(800),
-    halving: Duration::from_secs(60),
-    standbys: Duration::from_millis(1500),
-    whole: Duration::from_secs(30),
+    bisection: Duration::from_secs(60),
+    replication: Duration::from_millis(1500),
+    operation: Duration::from_secs(30),
 };
 
 /// A real target system that holds personal data, with methods to seed, inspect and break it.
@@ -54,7 +54,7 @@ pub trait World: Sized {
         self.withholding(&[], LIMITS)
     }
     /// Returns a new connector with the given `withhold` entries and timeouts.
-    fn withholding(&self, entries: &[&str], limits: Limits) -> Box<dyn Connector>;
+    fn withholding(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector>;
     /// Stores [`SECRET`], repeated, for a seeded subject. Returns the `withhold` entries that cover
     /// it.
     async fn plant_secret(
@@ -156,7 +156,7 @@ pub fn subjects(people: &[Identifiers]) -> Vec<Subject<'_>> {
 }
 
 /// Erases the subjects. Asserts that there is one result per subject and that no identifier leaks.
-pub async fn erase(c: &dyn Connector, people: &[Identifiers]) -> Result<Answer<Evidence>, TargetError> {
+pub async fn erase(c: &dyn Connector, people: &[Identifiers]) -> Result<SubjectResults<Evidence>, TargetError> {
     let answer = c.erase(&subjects(people)).await;
     silent(&format!("{answer:?}"), people);
     if let Ok(answers) = &answer {
@@ -170,7 +170,7 @@ pub async fn probe(
     c: &dyn Connector,
     people: &[Identifiers],
     erased: &[Evidence],
-) -> Result<Answer<Presence>, TargetError> {
+) -> Result<SubjectResults<Presence>, TargetError> {
     let answer = c.probe(&subjects(people), erased).await;
     silent(&format!("{answer:?}"), people);
     if let Ok(answers) = &answer {
@@ -216,7 +216,7 @@ fn silent(said: &str, people: &[Identifiers]) {
 }
 
 /// Returns the reason why a whole batch failed. Panics if the batch succeeded.
-fn outer<T: std::fmt::Debug>(answer: Result<Answer<T>, TargetError>) -> FailureReason {
+fn outer<T: std::fmt::Debug>(answer: Result<SubjectResults<T>, TargetError>) -> FailureReason {
     answer.expect_err("the whole batch fails").reason
 }
 
@@ -268,7 +268,7 @@ pub async fn a_batch_and_nobody_else<W: World>() {
     let stay: Vec<Identifiers> = stay.into_iter().map(|(_, p)| p).collect();
     let seen = probe(&*c, &stay, &[]).await.unwrap();
     assert!(
-        seen.iter().all(|s| *s == Ok(Presence::StillThere)),
+        seen.iter().all(|s| *s == Ok(Presence::Present)),
         "{seen:?}"
     );
 }
@@ -342,7 +342,7 @@ pub async fn a_frozen_server_costs_a_bounded_time<W: World>() {
     // Only the first connector has an open connection when the server freezes.
     let (old, new) = (world.connector(), world.connector());
     let seen = probe(&*old, &people, &[]).await.unwrap();
-    assert_eq!(seen, [Ok(Presence::StillThere)]);
+    assert_eq!(seen, [Ok(Presence::Present)]);
     world.freeze();
     let begun = Instant::now();
     let (a, b) = (&*old, &*new);
@@ -364,7 +364,7 @@ pub async fn a_frozen_server_costs_a_bounded_time<W: World>() {
             "{reason}"
         );
     }
-    assert!(took < (LIMITS.connect + LIMITS.answer) * 2, "{took:?}");
+    assert!(took < (LIMITS.connect + LIMITS.response) * 2, "{took:?}");
     world.thaw();
     for c in [a, b] {
         // The server now runs the requests that it received while frozen. They may delay a new
@@ -390,7 +390,7 @@ pub async fn a_server_that_is_away_comes_back<W: World>() {
     let c = world.connector();
     assert_eq!(
         probe(&*c, &people, &[]).await.unwrap(),
-        [Ok(Presence::StillThere)]
+        [Ok(Presence::Present)]
     );
     world.down().await;
     assert_eq!(outer(erase(&*c, &people).await), FailureReason::Unreachable);
@@ -427,7 +427,7 @@ pub async fn a_missing_object_is_no_success<W: World>() {
     let c = world.connector();
     assert_eq!(
         probe(&*c, &people, &[]).await.unwrap(),
-        [Ok(Presence::StillThere)]
+        [Ok(Presence::Present)]
     );
     let Some(name) = world.lose().await else {
         return;
@@ -476,7 +476,7 @@ pub async fn a_late_writer_is_caught<W: World>() {
     proven(&*c, &people, &evidence).await;
     world.plant(&people[0]).await;
     let seen = probe(&*c, &people, &evidence).await.unwrap();
-    assert_eq!(seen[0], Ok(Presence::StillThere));
+    assert_eq!(seen[0], Ok(Presence::Present));
     assert!(is_absent(&seen[1]));
 }
 
@@ -487,7 +487,7 @@ impl Connector for Liar {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Answer<Evidence>, TargetError>> {
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
         let answer = subjects.iter().map(|_| Ok(Evidence::default())).collect();
         async { Ok(answer) }.boxed()
     }
@@ -496,7 +496,7 @@ impl Connector for Liar {
         &'a self,
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
-    ) -> BoxFuture<'a, Result<Answer<Presence>, TargetError>> {
+    ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
         self.0.probe(subjects, erased)
     }
 
@@ -520,7 +520,7 @@ pub async fn a_false_success_is_caught<W: World>() {
     let liar = Liar(world.connector());
     let evidence = erased(&liar, &people).await;
     let seen = probe(&liar, &people, &evidence).await.unwrap();
-    assert_eq!(seen, [Ok(Presence::StillThere)]);
+    assert_eq!(seen, [Ok(Presence::Present)]);
     assert!(world.left(&people[0]).await > 0);
 }
 

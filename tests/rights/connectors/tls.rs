@@ -9,7 +9,7 @@ use std::time::Duration;
 use domicile::api::rights_targets::{
     CollectionErasure, IndexErasure, TableErasure, Topic, TopicErasure, files,
 };
-use domicile::connectors::{TargetError, Limits, FailureReason, connect_within};
+use domicile::connectors::{TargetError, ConnectorLimits, FailureReason, connect_within};
 use domicile::ledger::workflow_file::{KafkaCluster, ObjectStore, Service, System, Target};
 use futures::future::join_all;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair};
@@ -195,10 +195,10 @@ async fn ask(kind: &str, known: &str, system: System, url: &str) -> TargetError 
     };
     // Some clients report the cause only after the connect timeout, so the response timeout must be
     // longer.
-    let limits = Limits {
+    let limits = ConnectorLimits {
         connect: Duration::from_secs(3),
-        answer: Duration::from_secs(10),
-        ..Limits::default()
+        response: Duration::from_secs(10),
+        ..ConnectorLimits::default()
     };
     let none = std::path::Path::new("/nonexistent");
     let connector = connect_within(&target, none, credentials.path(), "x", limits).unwrap();

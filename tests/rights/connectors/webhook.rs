@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::Mutex;
 
-use domicile::connectors::{Connector, Limits, connect_within};
+use domicile::connectors::{Connector, ConnectorLimits, connect_within};
 use domicile::ledger::model::{Evidence, Identifiers};
 use domicile::ledger::workflow_file::{Service, System, Target};
 use nix::sys::signal::{Signal, kill};
@@ -62,7 +62,7 @@ pub fn target(url: &str) -> Target {
     }
 }
 
-pub fn connector(target: &Target, credentials: &Path, limits: Limits) -> Box<dyn Connector> {
+pub fn connector(target: &Target, credentials: &Path, limits: ConnectorLimits) -> Box<dyn Connector> {
     let none = Path::new("/nonexistent");
     connect_within(target, none, credentials, "x", limits).unwrap()
 }
@@ -194,7 +194,7 @@ impl World for Example {
         example
     }
 
-    fn withholding(&self, entries: &[&str], limits: Limits) -> Box<dyn Connector> {
+    fn withholding(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
         let target = with_withhold(target(&self.url()), entries);
         connector(&target, self.credentials.path(), limits)
     }

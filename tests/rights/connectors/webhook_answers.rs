@@ -8,7 +8,7 @@ use axum::Router;
 use axum::body::to_bytes;
 use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode};
-use domicile::connectors::{Connector, ExportWriter, TargetError, Limits, Presence, FailureReason, Subject};
+use domicile::connectors::{Connector, ExportWriter, TargetError, ConnectorLimits, Presence, FailureReason, Subject};
 use domicile::ledger::model::{Identifiers, Severity};
 use domicile::ledger::workflow_file::System;
 use futures::FutureExt as _;
@@ -204,7 +204,7 @@ async fn each_person_has_an_answer_of_their_own() {
     assert_eq!(found.collect::<Vec<_>>(), [Some(true), Some(false), None]);
     assert_eq!(answers[3].as_ref().unwrap_err().reason, FailureReason::Refused);
     let seen = probe(&*c, &people, &[]).await.unwrap();
-    assert_eq!(seen[1], Ok(Presence::StillThere));
+    assert_eq!(seen[1], Ok(Presence::Present));
     let gone = |n: usize| matches!(seen[n], Ok(Presence::Absent { .. }));
     assert!(gone(0) && gone(2) && gone(3));
 }
@@ -232,7 +232,7 @@ async fn copies_are_bounded_as_the_service_and_the_workflow_say() {
         .await;
         let c = fake.with(|target| target.residue_days = residue);
         let seen = probe(&*c, &[person(1)], &[]).await.unwrap().remove(0);
-        let Ok(Presence::Absent { bounded, .. }) = seen else {
+        let Ok(Presence::Absent { residue_until: bounded, .. }) = seen else {
             panic!("{seen:?}");
         };
         let left = bounded.map(|until| until.duration_since(Timestamp::now()));
@@ -312,7 +312,7 @@ async fn a_service_is_tried_out_before_anybody_needs_it() {
 struct Kept(Vec<String>);
 
 impl ExportWriter for Kept {
-    fn record<'a>(
+    fn write_record<'a>(
         &'a mut self,
         collection: &'a str,
         record: &'a Value,
@@ -321,12 +321,12 @@ impl ExportWriter for Kept {
         async { Ok(()) }.boxed()
     }
 
-    fn file<'a>(&'a mut self, name: &'a str) -> BoxFuture<'a, Result<(), TargetError>> {
+    fn start_file<'a>(&'a mut self, name: &'a str) -> BoxFuture<'a, Result<(), TargetError>> {
         self.0.push(format!("{name}: "));
         async { Ok(()) }.boxed()
     }
 
-    fn bytes<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), TargetError>> {
+    fn write_bytes<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), TargetError>> {
         let last = self.0.last_mut().unwrap();
         last.push_str(&String::from_utf8_lossy(bytes));
         async { Ok(()) }.boxed()
@@ -414,8 +414,8 @@ async fn many_messages_have_a_bound_in_all() {
         (200, asked.everybody("gone").to_string())
     })
     .await;
-    let limits = Limits {
-        whole: Duration::from_millis(50),
+    let limits = ConnectorLimits {
+        operation: Duration::from_millis(50),
         ..LIMITS
     };
     let c = connector(&target(&fake.url), fake.credentials.path(), limits);

@@ -3,7 +3,7 @@
 use super::super::catalogue::ForeignKeyRows;
 use super::*;
 use domicile_api::rights_targets::{Comparison, ComparisonMode};
-use domicile_erasure::rule_graph::Key;
+use domicile_erasure::rule_graph::KeyConstraint;
 
 fn rule(table: &str, column: &str) -> TableErasure {
     TableErasure {
@@ -87,11 +87,11 @@ fn table(number: u32) -> Table {
 fn seen(tables: &[&str], keys: &[(u32, &str, u32)]) -> Catalogue {
     let tables = tables.iter().zip(0..);
     let tables = tables.map(|(name, n)| (("shop".to_owned(), (*name).to_owned()), table(n)));
-    let keys = keys.iter().map(|(from, column, to)| Key {
+    let keys = keys.iter().map(|(from, column, to)| KeyConstraint {
         table: *from,
         columns: vec![(*column).to_owned()],
         refers_to: Some((*to, vec!["id".into()])),
-        ..Key::default()
+        ..KeyConstraint::default()
     });
     Catalogue {
         tables: tables.collect(),

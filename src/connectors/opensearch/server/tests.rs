@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn a_url_is_one_of_a_server() {
-    let limits = Limits::default();
+    let limits = ConnectorLimits::default();
     let server = |url: &str| Server::new(url.to_owned(), None, &limits).err();
     for url in [
         "",

@@ -3,43 +3,43 @@
 //! Large values are returned in chunks, so that memory use is bounded. For a row of another data
 //! subject, only the columns that refer to the requesting subject are exported.
 
-use super::{IS, Layout, Writer, table};
-use crate::plain::PIECE;
-use crate::postgresql::rules::Rule;
-use crate::postgresql::statements::quote;
+use super::{EQ, ParameterLayout, StatementBuilder, qualified_table};
+use crate::plain::CHUNK_SIZE;
+use crate::postgresql::rules::ResolvedRule;
+use crate::postgresql::statements::quote_ident;
 
 /// The maximum size in bytes of a row's inline values, divided evenly among its columns. Larger
 /// values are returned in chunks.
-const ROW: usize = 4 << 20;
+const MAX_INLINE_ROW_BYTES: usize = 4 << 20;
 
 /// The rules of one table whose rows are exported with the same columns.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Part {
+pub struct ExportGroup {
     /// Indexes of the rules that find the rows.
     pub rules: Vec<usize>,
     /// Indexes of the rules whose rows are excluded, because another group exports them in full.
-    without: Vec<usize>,
+    excluded_rules: Vec<usize>,
     /// The columns to export, or all columns if unset.
-    pub only: Option<Vec<String>>,
+    pub only_columns: Option<Vec<String>>,
 }
 
 /// A column to export.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Handed {
+pub struct ExportColumn {
     pub name: String,
-    pub size: Size,
+    pub encoding: ColumnEncoding,
 }
 
 /// How a column's values are encoded in an export.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Size {
+pub enum ColumnEncoding {
     /// A fixed-length type, which is always inline.
-    Small,
+    FixedLength,
     /// A variable-length type, which is chunked in its text form if it is large.
     Text,
     /// Like `Text`, but a value with a fractional part becomes a string, to preserve trailing
     /// zeros.
-    Number,
+    Numeric,
     /// `bytea`, which is Base64-encoded inline or chunked as raw bytes.
     Bytes,
 }
@@ -47,31 +47,31 @@ pub enum Size {
 /// Groups the rules by table and exported columns, so that a row is exported once even if several
 /// rules find it.
 #[must_use]
-pub fn parts(rules: &[Rule]) -> Vec<Part> {
-    let mut parts: Vec<Part> = Vec::new();
-    for (at, rule) in rules.iter().enumerate() {
-        let only = rule.clears_reference.then(|| {
-            let mut only: Vec<String> = rule.clears.iter().map(|c| c.column.clone()).collect();
-            only.sort_unstable();
-            only
+pub fn export_groups(rules: &[ResolvedRule]) -> Vec<ExportGroup> {
+    let mut groups: Vec<ExportGroup> = Vec::new();
+    for (index, rule) in rules.iter().enumerate() {
+        let only_columns = rule.clears_reference.then(|| {
+            let mut only_columns: Vec<String> = rule.cleared_columns.iter().map(|c| c.column.clone()).collect();
+            only_columns.sort_unstable();
+            only_columns
         });
-        let same = |part: &&mut Part| {
-            let of = part.rules.first().and_then(|at| rules.get(*at));
-            of.is_some_and(|r| r.oid == rule.oid) && part.only == only
+        let is_same_group = |group: &&mut ExportGroup| {
+            let first_rule = group.rules.first().and_then(|index| rules.get(*index));
+            first_rule.is_some_and(|r| r.oid == rule.oid) && group.only_columns == only_columns
         };
-        if let Some(part) = parts.iter_mut().find(same) {
-            part.rules.push(at);
+        if let Some(group) = groups.iter_mut().find(is_same_group) {
+            group.rules.push(index);
             continue;
         }
-        let whole = |(_, r): &(usize, &Rule)| r.oid == rule.oid && !r.clears_reference;
-        let whole = rules.iter().enumerate().filter(whole).map(|(at, _)| at);
-        parts.push(Part {
-            rules: vec![at],
-            without: only.iter().flat_map(|_| whole.clone()).collect(),
-            only,
+        let full_rows = |(_, r): &(usize, &ResolvedRule)| r.oid == rule.oid && !r.clears_reference;
+        let full_rows = rules.iter().enumerate().filter(full_rows).map(|(index, _)| index);
+        groups.push(ExportGroup {
+            rules: vec![index],
+            excluded_rules: only_columns.iter().flat_map(|_| full_rows.clone()).collect(),
+            only_columns,
         });
     }
-    parts
+    groups
 }
 
 /// Returns the statement that reads the rows of a group.
@@ -80,27 +80,27 @@ pub fn parts(rules: &[Rule]) -> Vec<Part> {
 /// 1-based column number. It then returns the row itself as JSON, tagged with 0, in which those
 /// values are null.
 #[must_use]
-pub fn export(rules: &[Rule], layout: &Layout<'_>, part: &Part, columns: &[Handed]) -> String {
-    let mut writer = Writer::new(rules, layout);
+pub fn export_sql(rules: &[ResolvedRule], layout: &ParameterLayout<'_>, group: &ExportGroup, columns: &[ExportColumn]) -> String {
+    let mut builder = StatementBuilder::new(rules, layout);
     // A shared row, such as an address, is the data subject's data too, although an erasure keeps it.
-    let mut found = writer.rows_by(&part.rules, Writer::matching_with_shared);
-    if !part.without.is_empty() {
-        found = format!("({found}) EXCEPT ({})", writer.rows(&part.without));
+    let mut row_ids = builder.row_ids_sql_with(&group.rules, StatementBuilder::select_rows_with_shared);
+    if !group.excluded_rules.is_empty() {
+        row_ids = format!("({row_ids}) EXCEPT ({})", builder.row_ids_sql(&group.excluded_rules));
     }
-    let of = part.rules.first().and_then(|at| rules.get(*at));
-    let longest = ROW / columns.len().max(1);
-    let (mut pieces, mut values) = (String::new(), Vec::with_capacity(columns.len()));
-    for (place, column) in columns.iter().enumerate() {
-        let name = quote(&column.name);
-        let (value, length, bytes) = match column.size {
-            Size::Small => {
+    let first_rule = group.rules.first().and_then(|index| rules.get(*index));
+    let max_inline_bytes = MAX_INLINE_ROW_BYTES / columns.len().max(1);
+    let (mut chunks, mut values) = (String::new(), Vec::with_capacity(columns.len()));
+    for (position, column) in columns.iter().enumerate() {
+        let name = quote_ident(&column.name);
+        let (value, length, bytes) = match column.encoding {
+            ColumnEncoding::FixedLength => {
                 values.push(format!("t.{name}"));
                 continue;
             }
-            Size::Text | Size::Number => (
-                match column.size {
+            ColumnEncoding::Text | ColumnEncoding::Numeric => (
+                match column.encoding {
                     // Export as a string, because JSON parsers would turn 19.90 into 19.9.
-                    Size::Number => format!(
+                    ColumnEncoding::Numeric => format!(
                         "CASE WHEN pg_catalog.scale(t.{name}) OPERATOR(pg_catalog.>) 0 \
                          THEN pg_catalog.to_json(t.{name}::pg_catalog.text) ELSE pg_catalog.to_json(t.{name}) END"
                     ),
@@ -109,7 +109,7 @@ pub fn export(rules: &[Rule], layout: &Layout<'_>, part: &Part, columns: &[Hande
                 format!("pg_catalog.octet_length(t.{name}::pg_catalog.text)"),
                 format!("pg_catalog.convert_to(t.{name}::pg_catalog.text, 'UTF8')"),
             ),
-            Size::Bytes => (
+            ColumnEncoding::Bytes => (
                 format!(
                     "pg_catalog.json_build_object('base64', \
                      pg_catalog.translate(pg_catalog.encode(t.{name}, 'base64'), E'\\n', ''))"
@@ -120,43 +120,43 @@ pub fn export(rules: &[Rule], layout: &Layout<'_>, part: &Part, columns: &[Hande
             ),
         };
         values.push(format!(
-            "CASE WHEN {length} OPERATOR(pg_catalog.<=) {longest} THEN {value} END AS {name}"
+            "CASE WHEN {length} OPERATOR(pg_catalog.<=) {max_inline_bytes} THEN {value} END AS {name}"
         ));
-        pieces.push_str(&format!(
-            "SELECT {} AS n, pg_catalog.substr(b.v, g.i OPERATOR(pg_catalog.*) {PIECE} OPERATOR(pg_catalog.+) 1, {PIECE}) AS v \
-             FROM (SELECT {bytes} AS v WHERE {length} OPERATOR(pg_catalog.>) {longest} OFFSET 0) AS b, \
+        chunks.push_str(&format!(
+            "SELECT {} AS n, pg_catalog.substr(b.v, g.i OPERATOR(pg_catalog.*) {CHUNK_SIZE} OPERATOR(pg_catalog.+) 1, {CHUNK_SIZE}) AS v \
+             FROM (SELECT {bytes} AS v WHERE {length} OPERATOR(pg_catalog.>) {max_inline_bytes} OFFSET 0) AS b, \
              pg_catalog.generate_series(0, (pg_catalog.octet_length(b.v) OPERATOR(pg_catalog.-) 1) \
-             OPERATOR(pg_catalog./) {PIECE}) AS g(i) UNION ALL ",
-            place + 1
+             OPERATOR(pg_catalog./) {CHUNK_SIZE}) AS g(i) UNION ALL ",
+            position + 1
         ));
     }
     let select = format!(
-        "SELECT p.n, p.v FROM ({found}) AS m, {} AS t, LATERAL ({pieces}SELECT 0 AS n, \
+        "SELECT p.n, p.v FROM ({row_ids}) AS m, {} AS t, LATERAL ({chunks}SELECT 0 AS n, \
          pg_catalog.convert_to(pg_catalog.row_to_json(r.*)::pg_catalog.text, 'UTF8') AS v FROM (SELECT {}) AS r) AS p \
-         WHERE t.tableoid {IS} m.o AND t.ctid {IS} m.c",
-        of.map(table).unwrap_or_default(),
+         WHERE t.tableoid {EQ} m.o AND t.ctid {EQ} m.c",
+        first_rule.map(qualified_table).unwrap_or_default(),
         values.join(", ")
     );
-    writer.finish(&select)
+    builder.finish(&select)
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::tests::{column, rule};
     use super::*;
-    use crate::postgresql::following::{Follow, Link};
-    use crate::postgresql::values::Kind;
+    use crate::postgresql::following::{TableJoin, ColumnPair};
+    use crate::postgresql::values::MatchableType;
 
-    fn refers(oid: u32, column: &str, clear: &[&str]) -> Rule {
-        let link = Link {
+    fn joined_rule(oid: u32, column: &str, clear: &[&str]) -> ResolvedRule {
+        let pair = ColumnPair {
             column: column.into(),
             referenced: "id".into(),
-            equals: IS.into(),
+            operator: EQ.into(),
         };
-        Rule {
-            follows: vec![Follow {
+        ResolvedRule {
+            joins: vec![TableJoin {
                 rules: vec![0],
-                links: vec![link],
+                column_pairs: vec![pair],
             }],
             clears_reference: clear == [column],
             ..rule(oid, Vec::new(), clear)
@@ -164,46 +164,46 @@ mod tests {
     }
 
     #[test]
-    fn of_other_peoples_rows_only_the_reference_is_handed_on() {
-        let by = |name| vec![column(name, Kind::Text, None)];
+    fn exports_only_the_reference_from_other_subjects_rows() {
+        let text_column = |name| vec![column(name, MatchableType::Text, None)];
         let rules = [
-            rule(1, by("id"), &[]),
-            refers(2, "seller", &["seller"]),
-            rule(2, by("buyer"), &[]),
-            refers(2, "reviewer", &["reviewer"]),
-            rule(2, by("mail"), &["mail"]),
-            refers(3, "seller", &["seller", "note"]),
-            refers(1, "boss", &["boss"]),
+            rule(1, text_column("id"), &[]),
+            joined_rule(2, "seller", &["seller"]),
+            rule(2, text_column("buyer"), &[]),
+            joined_rule(2, "reviewer", &["reviewer"]),
+            rule(2, text_column("mail"), &["mail"]),
+            joined_rule(3, "seller", &["seller", "note"]),
+            joined_rule(1, "boss", &["boss"]),
         ];
-        let part = |rules: &[usize], without: &[usize], only: Option<&str>| Part {
+        let group = |rules: &[usize], excluded: &[usize], only_columns: Option<&str>| ExportGroup {
             rules: rules.to_vec(),
-            without: without.to_vec(),
-            only: only.map(|only| vec![only.to_owned()]),
+            excluded_rules: excluded.to_vec(),
+            only_columns: only_columns.map(|only_columns| vec![only_columns.to_owned()]),
         };
         assert_eq!(
-            parts(&rules),
+            export_groups(&rules),
             [
-                part(&[0], &[], None),
-                part(&[1], &[2, 4], Some("seller")),
-                part(&[2, 4], &[], None),
-                part(&[3], &[2, 4], Some("reviewer")),
-                part(&[5], &[], None),
-                part(&[6], &[0], Some("boss")),
+                group(&[0], &[], None),
+                group(&[1], &[2, 4], Some("seller")),
+                group(&[2, 4], &[], None),
+                group(&[3], &[2, 4], Some("reviewer")),
+                group(&[5], &[], None),
+                group(&[6], &[0], Some("boss")),
             ]
         );
     }
 
     #[test]
-    fn rows_are_found_by_every_rule_and_handed_on_once() {
-        let by = |name| vec![column(name, Kind::Text, None)];
-        let rules = [rule(1, by("a"), &[]), rule(1, by("b"), &["b"])];
-        let (layout, parts) = (Layout::new(&rules), parts(&rules));
-        let columns = [Handed {
+    fn exports_rows_found_by_several_rules_once() {
+        let text_column = |name| vec![column(name, MatchableType::Text, None)];
+        let rules = [rule(1, text_column("a"), &[]), rule(1, text_column("b"), &["b"])];
+        let (layout, groups) = (ParameterLayout::new(&rules), export_groups(&rules));
+        let columns = [ExportColumn {
             name: "o\"k".into(),
-            size: Size::Small,
+            encoding: ColumnEncoding::FixedLength,
         }];
-        let sql = export(&rules, &layout, &parts[0], &columns);
-        assert_eq!(parts.len(), 1);
+        let sql = export_sql(&rules, &layout, &groups[0], &columns);
+        assert_eq!(groups.len(), 1);
         assert_eq!(sql.matches(" UNION ").count(), 1, "{sql}");
         // Rows that are already cleared are exported too, because they still belong to the data
         // subject.

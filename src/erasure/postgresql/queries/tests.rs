@@ -1,51 +1,51 @@
 //! Tests the text of the generated statements. The tests in `tests/rights/connectors` run them
 //! against PostgreSQL.
 
-use super::super::comparing::Comparing;
-use super::super::following::Link;
-use super::super::values::Kind;
+use super::super::comparing::ColumnComparison;
+use super::super::following::ColumnPair;
+use super::super::values::MatchableType;
 use super::*;
 use domicile_api::rights_targets::{Comparison, ComparisonMode};
 
-pub fn column(name: &str, kind: Kind, like: Option<ComparisonMode>) -> Column {
-    let comparison = like.map(|like| Comparison {
+pub fn column(name: &str, column_type: MatchableType, mode: Option<ComparisonMode>) -> MatchColumn {
+    let comparison = mode.map(|mode| Comparison {
         column: name.into(),
-        like,
+        like: mode,
         country_code: None,
     });
-    Column {
+    MatchColumn {
         name: name.into(),
         identifier: "x".into(),
-        comparing: Comparing::new(kind, comparison.as_ref(), None).unwrap(),
+        comparison: ColumnComparison::new(column_type, comparison.as_ref(), None).unwrap(),
     }
 }
 
-pub fn rule(oid: u32, columns: Vec<Column>, clear: &[&str]) -> Rule {
-    Rule {
+pub fn rule(oid: u32, columns: Vec<MatchColumn>, clear: &[&str]) -> ResolvedRule {
+    ResolvedRule {
         name: format!("shop.t{oid}"),
         schema: "shop".into(),
         table: format!("t{oid}"),
         oid,
         columns,
-        clears: clear.iter().map(|c| Clear::null(c)).collect(),
-        ..Rule::default()
+        cleared_columns: clear.iter().map(|c| ClearedColumn::null(c)).collect(),
+        ..ResolvedRule::default()
     }
 }
 
 #[test]
-fn rows_are_deleted_by_every_column() {
-    let mut one = rule(
+fn delete_matches_all_columns() {
+    let mut quoted_rule = rule(
         1,
         vec![
-            column("id", Kind::Integer, None),
-            column("mail", Kind::CaseInsensitive("public".into()), None),
+            column("id", MatchableType::Integer, None),
+            column("mail", MatchableType::Citext("public".into()), None),
         ],
         &[],
     );
-    one.table = "Ord\"ers".into();
-    let rules = [one];
+    quoted_rule.table = "Ord\"ers".into();
+    let rules = [quoted_rule];
     assert_eq!(
-        erase(&rules, &Layout::new(&rules), false),
+        erase_sql(&rules, &ParameterLayout::new(&rules), false),
         "WITH d0 AS (DELETE FROM \"shop\".\"Ord\"\"ers\" AS t USING unnest($1::pg_catalog.int4[], \
          $2::pg_catalog.int8[], $3::pg_catalog.text[]::\"public\".citext[]) AS s(n, c0, c1) \
          WHERE t.\"id\" OPERATOR(pg_catalog.=) s.c0 AND t.\"mail\" OPERATOR(\"public\".=) s.c1 RETURNING s.n AS n) \
@@ -54,52 +54,52 @@ fn rows_are_deleted_by_every_column() {
 }
 
 #[test]
-fn cleared_columns_are_what_a_probe_looks_at() {
-    let left = "AND (t.\"a\" IS NOT NULL OR t.\"b\" IS NOT NULL)";
+fn probe_checks_cleared_columns() {
+    let not_cleared = "AND (t.\"a\" IS NOT NULL OR t.\"b\" IS NOT NULL)";
     let rules = [rule(
         1,
-        vec![column("id", Kind::Integer, None)],
+        vec![column("id", MatchableType::Integer, None)],
         &["a", "b"],
     )];
-    let layout = Layout::new(&rules);
-    let erase = erase(&rules, &layout, false);
+    let layout = ParameterLayout::new(&rules);
+    let sql = erase_sql(&rules, &layout, false);
     assert!(
-        erase.contains("SET \"a\" = NULL, \"b\" = NULL FROM unnest("),
-        "{erase}"
+        sql.contains("SET \"a\" = NULL, \"b\" = NULL FROM unnest("),
+        "{sql}"
     );
-    assert!(erase.contains(left), "{erase}");
-    assert!(probe(&rules, &layout).ends_with(&format!("{left})")));
+    assert!(sql.contains(not_cleared), "{sql}");
+    assert!(probe_sql(&rules, &layout).ends_with(&format!("{not_cleared})")));
 }
 
 #[test]
-fn the_same_values_are_sent_once() {
-    let by = |name: &str, like| vec![column(name, Kind::Text, like)];
+fn rules_share_identical_parameters() {
+    let text_column = |name: &str, mode| vec![column(name, MatchableType::Text, mode)];
     let rules = [
-        rule(1, by("id", None), &[]),
-        rule(2, by("customer", None), &[]),
-        rule(3, by("customer", Some(ComparisonMode::AnyCase)), &[]),
+        rule(1, text_column("id", None), &[]),
+        rule(2, text_column("customer", None), &[]),
+        rule(3, text_column("customer", Some(ComparisonMode::AnyCase)), &[]),
     ];
-    let layout = Layout::new(&rules);
-    let firsts: Vec<usize> = layout.sources.iter().map(|(first, _)| *first).collect();
-    assert_eq!(firsts, [1, 3]);
-    let sources: Vec<_> = (0..3).map(|at| layout.source(at)).collect();
+    let layout = ParameterLayout::new(&rules);
+    let first_params: Vec<usize> = layout.sources.iter().map(|(first, _)| *first).collect();
+    assert_eq!(first_params, [1, 3]);
+    let sources: Vec<_> = (0..3).map(|index| layout.source_index(index)).collect();
     assert_eq!(sources, [Some(0), Some(0), Some(1)]);
 }
 
 #[test]
-fn rows_that_belong_to_others_are_found_by_them() {
-    let parent = rule(1, vec![column("id", Kind::Integer, None)], &["name"]);
+fn finds_child_rows_through_parent_rows() {
+    let parent = rule(1, vec![column("id", MatchableType::Integer, None)], &["name"]);
     let mut child = rule(2, Vec::new(), &[]);
-    child.follows = vec![Follow {
+    child.joins = vec![TableJoin {
         rules: vec![0],
-        links: vec![Link {
+        column_pairs: vec![ColumnPair {
             column: "parent".into(),
             referenced: "id".into(),
-            equals: IS.into(),
+            operator: EQ.into(),
         }],
     }];
     let rules = [parent, child];
-    let sql = erase(&rules, &Layout::new(&rules), false);
+    let sql = erase_sql(&rules, &ParameterLayout::new(&rules), false);
     // The parent row is selected even if it has already been cleared.
     assert!(
         sql.contains(

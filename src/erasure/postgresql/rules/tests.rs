@@ -1,6 +1,6 @@
 //! Tests which rules are rejected, and the error messages.
 
-use super::super::catalogue::Key;
+use super::super::catalogue::KeyConstraint;
 use super::*;
 use domicile_api::rights_targets::{Comparison, ComparisonMode};
 
@@ -14,7 +14,7 @@ fn rule(table: &str, column: &str, clear: &[&str]) -> TableErasure {
 }
 
 /// Returns a rule that follows `columns` to another table.
-fn following(table: &str, columns: &[&str], followed: &str) -> TableErasure {
+fn follow_rule(table: &str, columns: &[&str], followed: &str) -> TableErasure {
     let follow = columns
         .iter()
         .map(|c| ((*c).to_owned(), followed.to_owned()));
@@ -25,79 +25,79 @@ fn following(table: &str, columns: &[&str], followed: &str) -> TableErasure {
     }
 }
 
-fn table(oid: u32) -> Table {
-    let facts = |type_name: &str| ColumnType {
+fn table(oid: u32) -> CatalogTable {
+    let column = |type_name: &str| CatalogColumn {
         type_schema: "pg_catalog".into(),
         type_name: type_name.into(),
         may_select: true,
         may_update: true,
-        ..ColumnType::default()
+        ..CatalogColumn::default()
     };
-    Table {
+    CatalogTable {
         oid,
-        kind: "r".into(),
-        usable: true,
+        relkind: "r".into(),
+        has_schema_usage: true,
         may_delete: true,
         columns: [
-            ("id".to_owned(), facts("int8")),
-            ("parent".to_owned(), facts("int8")),
-            ("tenant".to_owned(), facts("int8")),
-            ("name".to_owned(), facts("text")),
-            ("photo".to_owned(), facts("bytea")),
-            ("place".to_owned(), facts("point")),
+            ("id".to_owned(), column("int8")),
+            ("parent".to_owned(), column("int8")),
+            ("tenant".to_owned(), column("int8")),
+            ("name".to_owned(), column("text")),
+            ("photo".to_owned(), column("bytea")),
+            ("place".to_owned(), column("point")),
         ]
         .into(),
-        ..Table::default()
+        ..CatalogTable::default()
     }
 }
 
-fn plan(change: impl FnOnce(&mut Table), rule: TableErasure) -> Result<Vec<Rule>, TargetError> {
+fn resolve_with(change: impl FnOnce(&mut CatalogTable), rule: TableErasure) -> Result<Vec<ResolvedRule>, TargetError> {
     let mut table = table(7);
     change(&mut table);
-    let seen = Catalogue {
+    let catalog = Catalog {
         tables: [(0, table)].into(),
         keys: Vec::new(),
     };
-    understand(&[rule], &seen)
+    resolve_rules(&[rule], &catalog)
 }
 
 /// Asserts that the rule is rejected with this reason, and with a message that contains `message`.
-fn refuses(change: impl FnOnce(&mut Table), rule: TableErasure, reason: FailureReason, words: &str) {
-    let failure = plan(change, rule).unwrap_err();
+fn assert_rejected(change: impl FnOnce(&mut CatalogTable), rule: TableErasure, reason: FailureReason, message: &str) {
+    let failure = resolve_with(change, rule).unwrap_err();
     assert_eq!(failure.reason, reason, "{failure}");
-    assert!(failure.detail.contains(words), "{failure}");
+    assert!(failure.detail.contains(message), "{failure}");
 }
 
 #[test]
-fn what_cant_be_erased_from_is_said() {
-    let (plain, refused) = (|| rule("a", "id", &[]), FailureReason::Refused);
-    refuses(|t| t.kind = "v".into(), plain(), refused, "is a view");
-    refuses(|t| t.kind = "f".into(), plain(), refused, "foreign table");
-    refuses(|t| t.kind = "S".into(), plain(), refused, "is not a table");
-    refuses(|t| t.hides = true, plain(), refused, "BYPASSRLS");
-    let in_s = rule("s.a", "id", &[]);
-    refuses(|t| t.usable = false, in_s, refused, "schema s:");
-    refuses(|t| t.may_delete = false, plain(), refused, "GRANT DELETE");
-    let unreadable = |t: &mut Table| t.columns.get_mut("id").unwrap().may_select = false;
-    refuses(unreadable, plain(), refused, "GRANT SELECT");
-    let fixed = |t: &mut Table| t.columns.get_mut("name").unwrap().may_update = false;
-    refuses(fixed, rule("a", "id", &["name"]), refused, "GRANT UPDATE");
-    refuses(|_| {}, rule("a", "photo", &[]), refused, "of type bytea");
-    refuses(
+fn rejects_unsupported_tables_and_missing_privileges() {
+    let (basic_rule, refused) = (|| rule("a", "id", &[]), FailureReason::Refused);
+    assert_rejected(|t| t.relkind = "v".into(), basic_rule(), refused, "is a view");
+    assert_rejected(|t| t.relkind = "f".into(), basic_rule(), refused, "foreign table");
+    assert_rejected(|t| t.relkind = "S".into(), basic_rule(), refused, "is not a table");
+    assert_rejected(|t| t.row_security_active = true, basic_rule(), refused, "BYPASSRLS");
+    let qualified_rule = rule("s.a", "id", &[]);
+    assert_rejected(|t| t.has_schema_usage = false, qualified_rule, refused, "schema s:");
+    assert_rejected(|t| t.may_delete = false, basic_rule(), refused, "GRANT DELETE");
+    let unreadable = |t: &mut CatalogTable| t.columns.get_mut("id").unwrap().may_select = false;
+    assert_rejected(unreadable, basic_rule(), refused, "GRANT SELECT");
+    let read_only = |t: &mut CatalogTable| t.columns.get_mut("name").unwrap().may_update = false;
+    assert_rejected(read_only, rule("a", "id", &["name"]), refused, "GRANT UPDATE");
+    assert_rejected(|_| {}, rule("a", "photo", &[]), refused, "of type bytea");
+    assert_rejected(
         |_| {},
         rule("a", "ID", &[]),
         FailureReason::Missing,
         "no column ID",
     );
     let long = rule(&"a".repeat(64), "id", &[]);
-    refuses(|_| {}, long, FailureReason::Missing, "no table");
-    let everybody = TableErasure {
+    assert_rejected(|_| {}, long, FailureReason::Missing, "no table");
+    let unconditional = TableErasure {
         table: "a".into(),
         ..TableErasure::default()
     };
-    refuses(|_| {}, everybody, refused, "every row would match");
-    assert!(plan(|t| t.may_delete = false, rule("a", "id", &["name"])).is_ok());
-    let failure = understand(&[rule("s.a", "id", &[])], &Catalogue::default()).unwrap_err();
+    assert_rejected(|_| {}, unconditional, refused, "every row would match");
+    assert!(resolve_with(|t| t.may_delete = false, rule("a", "id", &["name"])).is_ok());
+    let failure = resolve_rules(&[rule("s.a", "id", &[])], &Catalog::default()).unwrap_err();
     assert_eq!(failure.reason, FailureReason::Missing);
     assert!(
         failure.detail.contains("no table a in schema s:"),
@@ -106,37 +106,37 @@ fn what_cant_be_erased_from_is_said() {
 }
 
 #[test]
-fn what_may_not_be_null_is_written_over() {
-    let must = |t: &mut Table| {
+fn not_null_column_requires_valid_replacement() {
+    let not_null = |t: &mut CatalogTable| {
         let name = t.columns.get_mut("name").unwrap();
         name.not_null = true;
-        name.longest = Some(10);
+        name.max_length = Some(10);
     };
     let cleared = rule("a", "id", &["name"]);
-    refuses(
-        must,
+    assert_rejected(
+        not_null,
         cleared.clone(),
         FailureReason::Refused,
         "a.name is NOT NULL and cannot be cleared: set a replacement value in clearWith",
     );
-    let with = |column: &str, text: &str| TableErasure {
+    let clear_with = |column: &str, text: &str| TableErasure {
         clear_columns: vec![column.to_owned()],
         clear_with: [(column.to_owned(), text.to_owned())].into(),
         ..cleared.clone()
     };
-    let understood = plan(must, with("name", "erased")).unwrap();
-    assert!(understood[0].clears[0].replaces());
-    refuses(
-        must,
-        with("name", "erased-{random}"),
+    let resolved = resolve_with(not_null, clear_with("name", "erased")).unwrap();
+    assert!(resolved[0].cleared_columns[0].has_replacement());
+    assert_rejected(
+        not_null,
+        clear_with("name", "erased-{random}"),
         FailureReason::Refused,
         "has 23 characters, but the column allows 10",
     );
-    assert!(plan(|_| {}, with("id", "0")).is_ok());
+    assert!(resolve_with(|_| {}, clear_with("id", "0")).is_ok());
     for (column, text) in [("id", "{random}"), ("place", "(0,0)")] {
-        refuses(
+        assert_rejected(
             |_| {},
-            with(column, text),
+            clear_with(column, text),
             FailureReason::Refused,
             "the clearWith value is not supported for a.",
         );
@@ -144,16 +144,16 @@ fn what_may_not_be_null_is_written_over() {
 }
 
 #[test]
-fn two_rules_of_a_table_write_the_same() {
-    let seen = Catalogue {
+fn rejects_conflicting_replacements_for_one_column() {
+    let catalog = Catalog {
         tables: [(0, table(7)), (1, table(7))].into(),
         keys: Vec::new(),
     };
     let null = rule("a", "id", &["name"]);
     let mut other = rule("a", "parent", &["name"]);
-    assert!(understand(&[null.clone(), other.clone()], &seen).is_ok());
+    assert!(resolve_rules(&[null.clone(), other.clone()], &catalog).is_ok());
     other.clear_with = [("name".to_owned(), "erased".to_owned())].into();
-    let failure = understand(&[null, other], &seen).unwrap_err();
+    let failure = resolve_rules(&[null, other], &catalog).unwrap_err();
     assert!(
         failure
             .detail
@@ -163,14 +163,14 @@ fn two_rules_of_a_table_write_the_same() {
 }
 
 #[test]
-fn a_number_is_compared_by_its_value() {
+fn rejects_case_insensitive_comparison_of_numbers() {
     let mut folded = rule("a", "id", &[]);
     folded.compare = vec![Comparison {
         column: "id".into(),
         like: ComparisonMode::AnyCase,
         country_code: None,
     }];
-    refuses(
+    assert_rejected(
         |_| {},
         folded,
         FailureReason::Refused,
@@ -179,30 +179,30 @@ fn a_number_is_compared_by_its_value() {
 }
 
 /// Resolves the rules against tables with the OIDs 1, 2, … in rule order, and these keys.
-fn plan_all(rules: &[TableErasure], keys: &[Key]) -> Result<Vec<Rule>, TargetError> {
+fn resolve_with_keys(rules: &[TableErasure], keys: &[KeyConstraint]) -> Result<Vec<ResolvedRule>, TargetError> {
     let tables = (0..rules.len()).map(|n| (n, table(u32::try_from(n).unwrap() + 1)));
-    let seen = Catalogue {
+    let catalog = Catalog {
         tables: tables.collect(),
         keys: keys.to_vec(),
     };
-    understand(rules, &seen)
+    resolve_rules(rules, &catalog)
 }
 
-fn key(table: u32, columns: &[&str], refers_to: Option<(u32, &[&str])>) -> Key {
+fn key(table: u32, columns: &[&str], refers_to: Option<(u32, &[&str])>) -> KeyConstraint {
     let names = |columns: &[&str]| columns.iter().map(|c| (*c).to_owned()).collect();
-    Key {
+    KeyConstraint {
         table,
         columns: names(columns),
         refers_to: refers_to.map(|(table, columns)| (table, names(columns))),
-        ..Key::default()
+        ..KeyConstraint::default()
     }
 }
 
 #[test]
-fn a_rule_follows_a_foreign_key_or_a_primary_key() {
+fn follow_uses_foreign_key_or_primary_key() {
     let rules = [
         rule("booking", "id", &[]),
-        following("ticket", &["parent"], "public.booking"),
+        follow_rule("ticket", &["parent"], "public.booking"),
     ];
     let foreign = key(2, &["parent"], Some((1, &["name"])));
     let primary = key(1, &["id"], None);
@@ -210,13 +210,13 @@ fn a_rule_follows_a_foreign_key_or_a_primary_key() {
         (vec![primary.clone(), foreign], "name"),
         (vec![primary], "id"),
     ] {
-        let understood = plan_all(&rules, &keys).unwrap();
-        let follow = &understood[1].follows[0];
+        let resolved = resolve_with_keys(&rules, &keys).unwrap();
+        let follow = &resolved[1].joins[0];
         assert_eq!(follow.rules, [0]);
-        assert_eq!(follow.links[0].column, "parent");
-        assert_eq!(follow.links[0].referenced, referenced);
+        assert_eq!(follow.column_pairs[0].column, "parent");
+        assert_eq!(follow.column_pairs[0].referenced, referenced);
     }
-    let failure = plan_all(&rules, &[]).unwrap_err();
+    let failure = resolve_with_keys(&rules, &[]).unwrap_err();
     assert!(
         failure.detail.contains(
             "failed to determine which column of public.booking is referenced by ticket.parent"
@@ -226,15 +226,15 @@ fn a_rule_follows_a_foreign_key_or_a_primary_key() {
 }
 
 #[test]
-fn a_column_that_refers_elsewhere_leads_to_nobody_else() {
+fn rejects_follow_that_contradicts_foreign_key() {
     let rules = [
         rule("client", "id", &[]),
         rule("booking", "parent", &[]),
-        following("ticket", &["parent"], "client"),
+        follow_rule("ticket", &["parent"], "client"),
     ];
     let primary = key(1, &["id"], None);
-    let elsewhere = key(3, &["parent"], Some((2, &["id"])));
-    let failure = plan_all(&rules, &[primary.clone(), elsewhere]).unwrap_err();
+    let key_to_booking = key(3, &["parent"], Some((2, &["id"])));
+    let failure = resolve_with_keys(&rules, &[primary.clone(), key_to_booking]).unwrap_err();
     assert!(
         failure
             .detail
@@ -242,17 +242,17 @@ fn a_column_that_refers_elsewhere_leads_to_nobody_else() {
         "{failure}"
     );
     // A composite foreign key to a table whose primary key is one of its two columns.
-    let both = key(
+    let composite = key(
         3,
         &["tenant", "parent"],
         Some((1, ["tenant", "id"].as_slice())),
     );
-    let keys = [primary, both];
-    let understood = plan_all(&rules, &keys).unwrap();
-    assert_eq!(understood[2].follows[0].links[0].referenced, "id");
+    let keys = [primary, composite];
+    let resolved = resolve_with_keys(&rules, &keys).unwrap();
+    assert_eq!(resolved[2].joins[0].column_pairs[0].referenced, "id");
     let mut by_tenant = rules;
-    by_tenant[2] = following("ticket", &["tenant"], "client");
-    let failure = plan_all(&by_tenant, &keys).unwrap_err();
+    by_tenant[2] = follow_rule("ticket", &["tenant"], "client");
+    let failure = resolve_with_keys(&by_tenant, &keys).unwrap_err();
     assert!(
         failure.detail.contains("key (tenant, parent) in `follow`"),
         "{failure}"
@@ -260,56 +260,56 @@ fn a_column_that_refers_elsewhere_leads_to_nobody_else() {
 }
 
 #[test]
-fn rows_that_only_let_go_of_a_person_lead_nowhere() {
-    let mut answers = following("letter", &["parent"], "letter");
-    answers.clear_columns = vec!["parent".into()];
-    let page = following("page", &["parent"], "letter");
+fn does_not_follow_rule_that_only_clears_a_reference() {
+    let mut replies = follow_rule("letter", &["parent"], "letter");
+    replies.clear_columns = vec!["parent".into()];
+    let page = follow_rule("page", &["parent"], "letter");
     let keys = [key(1, &["id"], None)];
-    let rules = [rule("letter", "tenant", &[]), answers.clone(), page.clone()];
-    let mut seen = Catalogue {
+    let rules = [rule("letter", "tenant", &[]), replies.clone(), page.clone()];
+    let mut catalog = Catalog {
         tables: [(0, table(1)), (1, table(1)), (2, table(2))].into(),
         keys: keys.to_vec(),
     };
-    let understood = understand(&rules, &seen).unwrap();
-    assert_eq!(understood[1].follows[0].rules, [0]);
-    assert_eq!(understood[2].follows[0].rules, [0]);
+    let resolved = resolve_rules(&rules, &catalog).unwrap();
+    assert_eq!(resolved[1].joins[0].rules, [0]);
+    assert_eq!(resolved[2].joins[0].rules, [0]);
     // Rows that an identifier finds belong to the data subject, whichever columns the rule clears.
-    let rules = [rule("letter", "tenant", &["tenant"]), answers.clone(), page];
-    let understood = understand(&rules, &seen).unwrap();
-    assert_eq!(understood[1].follows[0].rules, [0]);
-    assert_eq!(understood[2].follows[0].rules, [0]);
+    let rules = [rule("letter", "tenant", &["tenant"]), replies.clone(), page];
+    let resolved = resolve_rules(&rules, &catalog).unwrap();
+    assert_eq!(resolved[1].joins[0].rules, [0]);
+    assert_eq!(resolved[2].joins[0].rules, [0]);
     // That holds for every identifier.
     let mut rules = rules.to_vec();
     rules.push(TableErasure {
         columns: [("name".to_owned(), "email".to_owned())].into(),
         ..rule("letter", "name", &[])
     });
-    seen.tables.insert(3, table(1));
-    let understood = understand(&rules, &seen).unwrap();
-    assert_eq!(understood[2].follows[0].rules, [0, 3]);
-    seen.tables.retain(|place, _| *place < 2);
-    let failure = understand(&[answers.clone(), answers], &seen).unwrap_err();
+    catalog.tables.insert(3, table(1));
+    let resolved = resolve_rules(&rules, &catalog).unwrap();
+    assert_eq!(resolved[2].joins[0].rules, [0, 3]);
+    catalog.tables.retain(|index, _| *index < 2);
+    let failure = resolve_rules(&[replies.clone(), replies], &catalog).unwrap_err();
     assert!(failure.detail.contains("in a cycle"), "{failure}");
 }
 
 /// Replies to replies would remain, and could no longer be found.
 #[test]
-fn a_tree_isnt_followed_for_one_step_only() {
-    let seen = Catalogue {
+fn rejects_self_join_that_erases_one_level_of_a_tree() {
+    let catalog = Catalog {
         tables: [(0, table(1)), (1, table(1))].into(),
         keys: vec![key(1, &["id"], None)],
     };
-    let mut answers = following("letter", &["parent"], "letter");
+    let mut replies = follow_rule("letter", &["parent"], "letter");
     for clears in [vec![], vec!["parent".to_owned(), "name".to_owned()]] {
-        answers.clear_columns = clears;
-        let rules = [rule("letter", "tenant", &[]), answers.clone()];
-        let failure = understand(&rules, &seen).unwrap_err();
+        replies.clear_columns = clears;
+        let rules = [rule("letter", "tenant", &[]), replies.clone()];
+        let failure = resolve_rules(&rules, &catalog).unwrap_err();
         assert!(failure.detail.contains("in a cycle"), "{failure}");
     }
 }
 
 #[test]
-fn a_key_of_two_columns_is_followed_by_both() {
+fn follow_requires_all_columns_of_composite_key() {
     let keys = [
         key(1, &["tenant", "id"], None),
         key(
@@ -319,16 +319,16 @@ fn a_key_of_two_columns_is_followed_by_both() {
         ),
     ];
     let booking = rule("booking", "name", &[]);
-    let half = following("ticket", &["parent"], "booking");
-    let failure = plan_all(&[booking.clone(), half], &keys).unwrap_err();
+    let partial = follow_rule("ticket", &["parent"], "booking");
+    let failure = resolve_with_keys(&[booking.clone(), partial], &keys).unwrap_err();
     assert!(
         failure.detail.contains("key (tenant, parent) in `follow`"),
         "{failure}"
     );
-    let whole = following("ticket", &["parent", "tenant"], "booking");
-    let understood = plan_all(&[booking, whole], &keys).unwrap();
-    let links = &understood[1].follows[0].links;
-    let pairs: Vec<_> = links
+    let complete = follow_rule("ticket", &["parent", "tenant"], "booking");
+    let resolved = resolve_with_keys(&[booking, complete], &keys).unwrap();
+    let column_pairs = &resolved[1].joins[0].column_pairs;
+    let pairs: Vec<_> = column_pairs
         .iter()
         .map(|l| (l.column.as_str(), l.referenced.as_str()))
         .collect();
@@ -336,23 +336,23 @@ fn a_key_of_two_columns_is_followed_by_both() {
 }
 
 #[test]
-fn a_rule_that_leads_nowhere_is_refused() {
+fn rejects_follow_to_unlisted_table_or_in_a_cycle() {
     let keys = [key(1, &["id"], None), key(2, &["id"], None)];
-    let failure = plan_all(&[following("ticket", &["parent"], "booking")], &keys).unwrap_err();
+    let failure = resolve_with_keys(&[follow_rule("ticket", &["parent"], "booking")], &keys).unwrap_err();
     assert!(
         failure
             .detail
             .contains("ticket.parent names table booking, but the target has no rule for booking"),
         "{failure}"
     );
-    for circle in [
-        vec![following("a", &["parent"], "a")],
+    for cycle in [
+        vec![follow_rule("a", &["parent"], "a")],
         vec![
-            following("a", &["parent"], "b"),
-            following("b", &["parent"], "a"),
+            follow_rule("a", &["parent"], "b"),
+            follow_rule("b", &["parent"], "a"),
         ],
     ] {
-        let failure = plan_all(&circle, &keys).unwrap_err();
+        let failure = resolve_with_keys(&cycle, &keys).unwrap_err();
         assert!(failure.detail.contains("in a cycle"), "{failure}");
     }
 }

@@ -5,27 +5,27 @@
 //! [`super::triggers`] checks triggers, [`super::data_copies`] checks for data outside the listed
 //! tables, and [`super::rule_scope`] checks for rules that match the wrong rows.
 
-use super::report::{Reach, Said, SurveyFindings};
-use super::seen::TablesSeen;
+use super::report::{CoveredTables, ReportBuilder, ScanReport};
+use super::seen::CatalogSnapshot;
 use super::{other_places, others, tables, triggers};
 use domicile_api::rights_targets::TableErasure;
 
 /// Runs all checks.
 #[must_use]
-pub fn findings(seen: &TablesSeen, rules: &[TableErasure]) -> SurveyFindings {
-    let reach = Reach::new(&seen.listed, rules);
-    let mut said = Said::for_tenants(seen.tenants.clone());
-    tables::check(seen, &reach, &mut said);
-    triggers::check(seen, &reach, &mut said);
-    other_places::check(seen, rules, &reach, &mut said);
-    others::check(seen, rules, &mut said);
+pub fn derive_findings(snapshot: &CatalogSnapshot, rules: &[TableErasure]) -> ScanReport {
+    let covered = CoveredTables::new(&snapshot.listed, rules);
+    let mut report = ReportBuilder::for_tenants(snapshot.tenants.clone());
+    tables::check(snapshot, &covered, &mut report);
+    triggers::check(snapshot, &covered, &mut report);
+    other_places::check(snapshot, rules, &covered, &mut report);
+    others::check(snapshot, rules, &mut report);
     // These come last. If an earlier check reports the same table, its finding is kept, and is not
     // deferred after an upgrade.
-    for finding in &seen.coverage {
-        said.add("findings about foreign keys", finding.clone());
+    for finding in &snapshot.foreign_key_findings {
+        report.add("findings about foreign keys", finding.clone());
     }
-    let left_out = seen.views.iter().filter(|v| !reach.has(v.oid));
-    said.into_findings(left_out.map(|v| v.name.clone()).collect())
+    let unlisted_views = snapshot.views.iter().filter(|v| !covered.contains(v.oid));
+    report.build(unlisted_views.map(|v| v.name.clone()).collect())
 }
 
 #[cfg(test)]

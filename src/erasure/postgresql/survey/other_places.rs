@@ -4,24 +4,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::others::mixed;
-use super::report::{Reach, Said, listing};
-use super::seen::{Namesake, TablesSeen};
-use crate::kinds::{kind_column, plain};
+use super::others::find_polymorphic_columns;
+use super::report::{CoveredTables, ReportBuilder, format_names};
+use super::seen::{TableWithIdentifier, CatalogSnapshot};
+use crate::kinds::{discriminator_column, normalize_name};
 use crate::legacy_text;
 use domicile_api::rights_targets::TableErasure;
 use domicile_ledger::model::Severity;
 
 /// A table with fewer columns may have the same columns as another by coincidence.
-const COLUMNS_OF_A_TWIN: i64 = 3;
+const MIN_LOOK_ALIKE_COLUMNS: i64 = 3;
 /// Extensions that store statements together with their values.
-const HISTORIES: [&str; 3] = ["pg_qualstats", "pg_stat_monitor", "powa"];
+const STATEMENT_HISTORY_EXTENSIONS: [&str; 3] = ["pg_qualstats", "pg_stat_monitor", "powa"];
 
 /// Adds the findings about data copies to `report`.
-pub fn check(seen: &TablesSeen, rules: &[TableErasure], reach: &Reach<'_>, said: &mut Said) {
-    for view in seen.views.iter().filter(|v| !reach.has(v.oid)) {
+pub fn check(snapshot: &CatalogSnapshot, rules: &[TableErasure], covered: &CoveredTables<'_>, report: &mut ReportBuilder) {
+    for view in snapshot.views.iter().filter(|v| !covered.contains(v.oid)) {
         let name = &view.name;
-        said.leave_out(
+        report.add_omission(
             "materialized views",
             name,
             format!(
@@ -32,8 +32,8 @@ pub fn check(seen: &TablesSeen, rules: &[TableErasure], reach: &Reach<'_>, said:
             legacy_text::materialized_view(name, &view.base),
         );
     }
-    for view in seen.listed.iter().filter(|l| l.kind == "m") {
-        said.say(
+    for view in snapshot.listed.iter().filter(|l| l.kind == "m") {
+        report.add_message(
             Severity::Advice,
             "materialized views that have a rule",
             format!(
@@ -43,46 +43,46 @@ pub fn check(seen: &TablesSeen, rules: &[TableErasure], reach: &Reach<'_>, said:
             ),
         );
     }
-    parts(seen, said);
-    copies(seen, rules, reach, said);
-    elsewhere(seen, reach, said);
-    server(seen, said);
+    check_related_tables(snapshot, report);
+    check_similar_tables(snapshot, rules, covered, report);
+    check_external_copies(snapshot, covered, report);
+    check_server_state(snapshot, report);
 }
 
 /// Reports unlisted parent tables, foreign partitions, and tables that rewrite rules refer to.
-fn parts(seen: &TablesSeen, said: &mut Said) {
-    for part in &seen.parents {
-        let (child, parent) = (&part.child, &part.parent);
-        let why = if part.partition {
+fn check_related_tables(snapshot: &CatalogSnapshot, report: &mut ReportBuilder) {
+    for table in &snapshot.parents {
+        let (child, parent) = (&table.child, &table.parent);
+        let relation = if table.partition {
             "is a partition of {parent}, whose other partitions"
         } else {
             "inherits from {parent}, whose other rows"
         };
-        let why = why.replace("{parent}", parent);
-        said.leave_out(
+        let relation = relation.replace("{parent}", parent);
+        report.add_omission(
             "parents of tables",
             parent,
             format!(
-                "{child} {why} may hold data about the same data subjects: add a rule for {parent}"
+                "{child} {relation} may hold data about the same data subjects: add a rule for {parent}"
             ),
-            legacy_text::parent_table(child, parent, part.partition),
+            legacy_text::parent_table(child, parent, table.partition),
         );
     }
-    for part in seen.listed.iter().filter(|l| l.kind == "f" && !l.root) {
-        said.leave_out(
+    for table in snapshot.listed.iter().filter(|l| l.kind == "f" && !l.root) {
+        report.add_omission(
             "foreign tables",
-            &part.name,
+            &table.name,
             format!(
                 "{} is a foreign table that is a partition or child of a table in the rules, and Domicile does not check the remote \
                  server for copies of its data: add that server as a separate target",
-                part.name
+                table.name
             ),
-            legacy_text::foreign_table(&part.name),
+            legacy_text::foreign_table(&table.name),
         );
     }
-    for rule in &seen.rules {
+    for rule in &snapshot.rewrite_rules {
         for other in &rule.others {
-            said.leave_out(
+            report.add_omission(
                 "tables that rules fill",
                 other,
                 format!(
@@ -98,42 +98,42 @@ fn parts(seen: &TablesSeen, said: &mut Said) {
 
 /// Reports unlisted tables that have the same columns as a listed one, or a column that is named
 /// like an identifier.
-fn copies(seen: &TablesSeen, rules: &[TableErasure], reach: &Reach<'_>, said: &mut Said) {
-    for twin in seen.alike.twins.iter().filter(|t| !reach.has(t.oid)) {
-        let (name, of) = (&twin.name, &twin.of);
-        if twin.columns >= COLUMNS_OF_A_TWIN || name.starts_with(of.as_str()) {
-            said.leave_out(
+fn check_similar_tables(snapshot: &CatalogSnapshot, rules: &[TableErasure], covered: &CoveredTables<'_>, report: &mut ReportBuilder) {
+    for look_alike in snapshot.similar.look_alikes.iter().filter(|t| !covered.contains(t.oid)) {
+        let (name, original) = (&look_alike.name, &look_alike.original);
+        if look_alike.columns >= MIN_LOOK_ALIKE_COLUMNS || name.starts_with(original.as_str()) {
+            report.add_omission(
                 "tables with the columns of listed ones",
                 name,
                 format!(
-                    "{name} has exactly the same columns as {of}, so it may be a copy or a detached partition: add a rule for it, or \
+                    "{name} has exactly the same columns as {original}, so it may be a copy or a detached partition: add a rule for it, or \
                      drop it"
                 ),
-                legacy_text::look_alike_table(name, of),
+                legacy_text::look_alike_table(name, original),
             );
         }
     }
-    let mixed: BTreeSet<String> = mixed(seen, rules).iter().map(|m| plain(m.column)).collect();
-    for namesake in seen.alike.namesakes.iter().filter(|n| !reach.has(n.oid)) {
-        let name = &namesake.name;
-        let Some((column, kind)) = telling_column(namesake, &mixed) else {
+    let polymorphic: BTreeSet<String> = find_polymorphic_columns(snapshot, rules).iter().map(|m| normalize_name(m.column)).collect();
+    for table in snapshot.similar.with_identifier_columns.iter().filter(|n| !covered.contains(n.oid)) {
+        let name = &table.name;
+        let Some((column, discriminator)) = identifier_column(table, &polymorphic) else {
             continue;
         };
-        let how = kind.map_or_else(String::new, |kind| {
-            format!(". Include only: {{{kind}: …}} in the rule, because the column also holds the IDs of other entity types")
+        let filter_hint = discriminator.map_or_else(String::new, |discriminator| {
+            format!(". Include only: {{{discriminator}: …}} in the rule, because the column also holds the IDs of other entity types")
         });
-        said.leave_out(
+        report.add_omission(
             "tables with a column that may identify people",
             name,
             format!(
                 "{name} is not covered by the rules, and its column {column} is named like an identifier: add a rule for the table if it \
-                 holds personal data{how}"
+                 holds personal data{filter_hint}"
             ),
-            legacy_text::identifier_column(name, column, kind),
+            legacy_text::identifier_column(name, column, discriminator),
         );
     }
-    if seen.alike.hasty {
-        said.say(
+    if snapshot.similar.timed_out {
+        report.add_message(
             Severity::Advice,
             "searches",
             "the search for copies of the tables in the rules timed out, because the database has too many tables: check for copies \
@@ -145,22 +145,22 @@ fn copies(seen: &TablesSeen, rules: &[TableErasure], reach: &Reach<'_>, said: &m
 
 /// Returns the column that may identify data subjects, with its discriminator if it has one.
 /// Columns in `polymorphic` count only if the table has a discriminator for them.
-fn telling_column<'n>(
-    namesake: &'n Namesake,
-    mixed: &BTreeSet<String>,
+fn identifier_column<'n>(
+    table: &'n TableWithIdentifier,
+    polymorphic: &BTreeSet<String>,
 ) -> Option<(&'n str, Option<&'n str>)> {
-    let kind = |column: &str| kind_column(column, namesake.columns.iter().map(String::as_str));
-    let alike = || namesake.alike.iter().map(String::as_str);
-    let own = alike().find(|column| !mixed.contains(&plain(column)));
-    let column = own.or_else(|| alike().find(|column| kind(column).is_some()))?;
-    Some((column, kind(column)))
+    let discriminator = |column: &str| discriminator_column(column, table.columns.iter().map(String::as_str));
+    let candidates = || table.identifier_columns.iter().map(String::as_str);
+    let unambiguous = candidates().find(|column| !polymorphic.contains(&normalize_name(column)));
+    let column = unambiguous.or_else(|| candidates().find(|column| discriminator(column).is_some()))?;
+    Some((column, discriminator(column)))
 }
 
 /// Reports other databases, publications, subscriptions and large objects.
-fn elsewhere(seen: &TablesSeen, reach: &Reach<'_>, said: &mut Said) {
-    for database in &seen.databases {
+fn check_external_copies(snapshot: &CatalogSnapshot, covered: &CoveredTables<'_>, report: &mut ReportBuilder) {
+    for database in &snapshot.databases {
         let name = &database.name;
-        said.leave_out(
+        report.add_omission(
             "databases",
             &format!("database {name}"),
             format!(
@@ -171,29 +171,29 @@ fn elsewhere(seen: &TablesSeen, reach: &Reach<'_>, said: &mut Said) {
         );
     }
     let mut publications: BTreeMap<&str, (bool, Vec<&str>)> = BTreeMap::new();
-    for published in &seen.published {
-        let of = publications.entry(&published.publication).or_default();
-        of.0 = published.deletes;
-        of.1.push(&published.table_name);
+    for published in &snapshot.publications {
+        let entry = publications.entry(&published.publication).or_default();
+        entry.0 = published.deletes;
+        entry.1.push(&published.table_name);
     }
     for (publication, (deletes, tables)) in publications {
-        let keeps = if deletes {
+        let retention = if deletes {
             "keep a copy and possibly a change history"
         } else {
             "keep a copy and do not receive deletions"
         };
-        said.leave_out(
+        report.add_omission(
             "publications",
             &format!("publication {publication}"),
             format!(
-                "publication {publication} replicates {} to subscribers, which {keeps}: add the subscribers as targets",
-                listing(&tables)
+                "publication {publication} replicates {} to subscribers, which {retention}: add the subscribers as targets",
+                format_names(&tables)
             ),
-            legacy_text::publication(publication, &listing(&tables), deletes),
+            legacy_text::publication(publication, &format_names(&tables), deletes),
         );
     }
-    for subscribed in &seen.subscribed {
-        said.leave_out(
+    for subscribed in &snapshot.subscriptions {
+        report.add_omission(
             "subscriptions",
             &format!("subscription {} of {}", subscribed.subscription, subscribed.table_name),
             format!(
@@ -204,14 +204,14 @@ fn elsewhere(seen: &TablesSeen, reach: &Reach<'_>, said: &mut Said) {
             legacy_text::subscription(&subscribed.subscription, &subscribed.table_name),
         );
     }
-    let columns = seen.columns.iter().filter(|c| c.large_object);
-    for column in columns.filter(|c| !reach.is_part(c.table)) {
-        let removed = |t: &&super::seen::Trigger| {
+    let columns = snapshot.columns.iter().filter(|c| c.large_object);
+    for column in columns.filter(|c| !covered.is_partition(c.table)) {
+        let manages_column = |t: &&super::seen::Trigger| {
             let mut arguments = t.arguments.split("\\000");
             t.table == column.table && arguments.any(|a| a == column.name)
         };
-        if seen.triggers.iter().find(removed).is_none() {
-            said.leave_out(
+        if snapshot.triggers.iter().find(manages_column).is_none() {
+            report.add_omission(
                 "columns with large objects",
                 &format!("{}.{}", column.table_name, column.name),
                 format!(
@@ -227,10 +227,10 @@ fn elsewhere(seen: &TablesSeen, reach: &Reach<'_>, said: &mut Said) {
 
 /// Reports server state that retains erased data: statement statistics, inactive replication slots
 /// and old prepared transactions.
-fn server(seen: &TablesSeen, said: &mut Said) {
-    let has = |name: &str| seen.extensions.iter().any(|e| e.name == name);
-    for name in HISTORIES.into_iter().filter(|name| has(name)) {
-        said.leave_out(
+fn check_server_state(snapshot: &CatalogSnapshot, report: &mut ReportBuilder) {
+    let has_extension = |name: &str| snapshot.extensions.iter().any(|e| e.name == name);
+    for name in STATEMENT_HISTORY_EXTENSIONS.into_iter().filter(|name| has_extension(name)) {
+        report.add_omission(
             "extensions",
             &format!("extension {name}"),
             format!("extension {name} stores statements with their values, which may include personal data: reset its statistics \
@@ -238,8 +238,8 @@ fn server(seen: &TablesSeen, said: &mut Said) {
             legacy_text::extension(name),
         );
     }
-    if has("pg_stat_statements") {
-        said.say(
+    if has_extension("pg_stat_statements") {
+        report.add_message(
             Severity::Advice,
             "extensions",
             "extension pg_stat_statements may store the values in some statements, which may include personal data: run SELECT \
@@ -247,8 +247,8 @@ fn server(seen: &TablesSeen, said: &mut Said) {
                 .into(),
         );
     }
-    for slot in &seen.slots {
-        said.leave_out(
+    for slot in &snapshot.inactive_slots {
+        report.add_omission(
             "replication slots",
             &format!("replication slot {}", slot.name),
             format!(
@@ -259,16 +259,16 @@ fn server(seen: &TablesSeen, said: &mut Said) {
             legacy_text::replication_slot(&slot.name),
         );
     }
-    if seen.prepared > 0 {
-        said.leave_out(
+    if snapshot.old_prepared_transactions > 0 {
+        report.add_omission(
             "prepared transactions",
             "prepared transactions",
             format!(
                 "VACUUM cannot remove erased rows while prepared transactions remain open ({} older than one hour): find them in \
                  pg_prepared_xacts, and commit them or roll them back",
-                seen.prepared
+                snapshot.old_prepared_transactions
             ),
-            legacy_text::prepared_transactions(seen.prepared),
+            legacy_text::prepared_transactions(snapshot.old_prepared_transactions),
         );
     }
 }

@@ -1,30 +1,30 @@
 //! Reports rules that match the wrong rows: polymorphic columns without a filter, `only` filters
 //! that match nothing, and rows that also identify another data subject.
 
-use super::report::Said;
-use super::seen::{Column, TablesSeen, Unseen};
-use crate::along::either_end;
-use crate::kinds::{kind_column, unsaid};
+use super::report::ReportBuilder;
+use super::seen::{ListedColumn, CatalogSnapshot, UnmatchedFilter};
+use crate::along::multi_party_warnings;
+use crate::kinds::{discriminator_column, missing_filter_finding};
 use domicile_api::rights_targets::TableErasure;
 use domicile_ledger::model::Severity;
 
 /// Adds the findings about the rules' scope to `report`.
-pub fn check(seen: &TablesSeen, rules: &[TableErasure], said: &mut Said) {
-    for Mixed {
+pub fn check(snapshot: &CatalogSnapshot, rules: &[TableErasure], report: &mut ReportBuilder) {
+    for PolymorphicColumn {
         table,
         column,
-        kind,
+        discriminator,
         ..
-    } in mixed(seen, rules).iter().filter(|m| !m.told_apart)
+    } in find_polymorphic_columns(snapshot, rules).iter().filter(|m| !m.is_filtered)
     {
         // The kind is frozen: see `ReportBuilder::add_omission`.
-        said.add(
+        report.add(
             "rules that don't tell kinds of things apart",
-            unsaid(table, column, kind),
+            missing_filter_finding(table, column, discriminator),
         );
     }
-    for Unseen { table, column } in &seen.unseen {
-        said.say(
+    for UnmatchedFilter { table, column } in &snapshot.unmatched_filters {
+        report.add_message(
             Severity::Advice,
             "kind filters (`only`) that match no row",
             format!(
@@ -33,46 +33,46 @@ pub fn check(seen: &TablesSeen, rules: &[TableErasure], said: &mut Said) {
             ),
         );
     }
-    for words in either_end(rules) {
-        said.say(
+    for warning in multi_party_warnings(rules) {
+        report.add_message(
             Severity::Advice,
             "tables with other data subjects' rows",
-            words,
+            warning,
         );
     }
 }
 
 /// A column that a rule matches, and that holds the IDs of several entity types.
-pub struct Mixed<'s> {
+pub struct PolymorphicColumn<'s> {
     pub table: &'s str,
     pub column: &'s str,
     /// The column that holds the entity type.
-    kind: &'s str,
+    discriminator: &'s str,
     /// Whether the rule filters on the discriminator.
-    told_apart: bool,
+    is_filtered: bool,
 }
 
 /// Returns the polymorphic columns that the rules match.
-pub fn mixed<'s>(seen: &'s TablesSeen, rules: &'s [TableErasure]) -> Vec<Mixed<'s>> {
-    let mut found = Vec::new();
-    for listed in seen.listed.iter().filter(|listed| listed.root) {
+pub fn find_polymorphic_columns<'s>(snapshot: &'s CatalogSnapshot, rules: &'s [TableErasure]) -> Vec<PolymorphicColumn<'s>> {
+    let mut polymorphic = Vec::new();
+    for listed in snapshot.listed.iter().filter(|listed| listed.root) {
         let Some(rule) = rules.get(listed.rule) else {
             continue;
         };
-        let columns = seen.columns.iter().filter(|c| c.table == listed.oid);
-        let columns: Vec<&Column> = columns.collect();
+        let columns = snapshot.columns.iter().filter(|c| c.table == listed.oid);
+        let columns: Vec<&ListedColumn> = columns.collect();
         // A foreign key refers to only one table, so it is not polymorphic.
-        let refers = |name: &&String| columns.iter().any(|c| c.name == **name && c.refers);
-        let by = rule.columns.keys().chain(rule.follow.keys());
-        for column in by.filter(|name| !refers(name)) {
+        let is_foreign_key = |name: &&String| columns.iter().any(|c| c.name == **name && c.in_foreign_key);
+        let matched = rule.columns.keys().chain(rule.follow.keys());
+        for column in matched.filter(|name| !is_foreign_key(name)) {
             let names = columns.iter().map(|c| c.name.as_str());
-            found.extend(kind_column(column, names).map(|kind| Mixed {
+            polymorphic.extend(discriminator_column(column, names).map(|discriminator| PolymorphicColumn {
                 table: &listed.name,
                 column,
-                kind,
-                told_apart: rule.only.contains_key(kind) || rule.columns.contains_key(kind),
+                discriminator,
+                is_filtered: rule.only.contains_key(discriminator) || rule.columns.contains_key(discriminator),
             }));
         }
     }
-    found
+    polymorphic
 }

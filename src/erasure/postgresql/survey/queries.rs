@@ -7,7 +7,7 @@
 
 /// Expands to SQL that formats a name as a workflow writes it: quoted if it contains a dot or a
 /// double quote.
-macro_rules! literal {
+macro_rules! quoted_name {
     ($name:literal) => {
         concat!(
             "CASE WHEN ",
@@ -23,7 +23,7 @@ macro_rules! literal {
 
 /// Expands to SQL that formats a table's name as a workflow writes it: without the schema if that
 /// is `public`.
-macro_rules! named {
+macro_rules! workflow_table_name {
     ($table:literal) => {
         concat!(
             "(SELECT CASE of_name.nspname WHEN 'public' THEN '' ELSE ",
@@ -39,7 +39,7 @@ macro_rules! named {
 
 /// Expands to the condition that the `pg_class` row `c` is a user table: not a system, extension or
 /// temporary table.
-macro_rules! made_by_people {
+macro_rules! is_user_table {
     () => {
         "c.oid >= 16384 AND c.relkind IN ('r', 'p') AND c.relpersistence <> 't' AND c.relnamespace <> 'pg_toast'::regnamespace \
          AND c.relnamespace NOT IN (SELECT oid FROM pg_namespace WHERE nspname IN ('domicile', 'information_schema')) \
@@ -50,39 +50,39 @@ macro_rules! made_by_people {
 
 /// Selects the rules' tables, with their partitions and inheritance children. `$1`, `$2`: schemas
 /// and table names.
-pub const LISTED: &str = concat!(
+pub const LISTED_TABLES_SQL: &str = concat!(
     "WITH RECURSIVE own(rule, oid, root) AS ( \
        SELECT w.n, c.oid, true FROM ROWS FROM (unnest($1::text[], $2::text[])) WITH ORDINALITY AS w(s, t, n) \
        JOIN pg_namespace AS s ON s.nspname = w.s::name \
        JOIN pg_class AS c ON c.relnamespace = s.oid AND c.relname = w.t::name \
        UNION SELECT o.rule, i.inhrelid, false FROM own AS o JOIN pg_inherits AS i ON i.inhparent = o.oid) \
      SELECT o.rule - 1 AS rule, o.oid::int8 AS oid, ",
-    named!("o.oid"),
+    workflow_table_name!("o.oid"),
     " AS name, c.relkind::text AS kind, o.root, c.relispartition AS partition, pg_total_relation_size(o.oid) AS bytes \
      FROM own AS o JOIN pg_class AS c ON c.oid = o.oid"
 );
 
 /// Selects the unlisted partition and inheritance parents of the tables.
-pub const PARENTS: &str = concat!(
+pub const UNLISTED_PARENTS_SQL: &str = concat!(
     "SELECT ",
-    named!("i.inhrelid"),
+    workflow_table_name!("i.inhrelid"),
     " AS child, ",
-    named!("i.inhparent"),
+    workflow_table_name!("i.inhparent"),
     " AS parent, c.relispartition AS partition \
      FROM pg_inherits AS i JOIN pg_class AS c ON c.oid = i.inhrelid \
      WHERE i.inhrelid = ANY ($1) AND i.inhparent <> ALL ($1)"
 );
 
 /// Selects the foreign keys that refer to the tables, or to tables that a deletion cascades to.
-pub const KEYS: &str = concat!(
+pub const FOREIGN_KEYS_SQL: &str = concat!(
     "WITH RECURSIVE gone(oid) AS ( \
        SELECT unnest($1) \
        UNION SELECT k.conrelid FROM gone AS g JOIN pg_constraint AS k ON k.confrelid = g.oid \
        WHERE k.contype = 'f' AND k.confdeltype = 'c') \
      SELECT k.conname AS name, k.conrelid::int8 AS child, ",
-    named!("k.conrelid"),
+    workflow_table_name!("k.conrelid"),
     " AS child_name, ",
-    named!("k.confrelid"),
+    workflow_table_name!("k.confrelid"),
     " AS parent_name, k.confrelid::int8 AS parent, k.confdeltype::text AS action, \
        ARRAY(SELECT a.attname FROM unnest(k.confkey) WITH ORDINALITY AS u(n, at) \
          JOIN pg_attribute AS a ON a.attrelid = k.confrelid AND a.attnum = u.n ORDER BY u.at) AS referenced, \
@@ -97,7 +97,7 @@ pub const KEYS: &str = concat!(
 
 /// Selects the materialized views that depend on the tables, directly or through views, other
 /// materialized views, and functions whose dependencies PostgreSQL tracks.
-pub const VIEWS: &str = concat!(
+pub const MATERIALIZED_VIEWS_SQL: &str = concat!(
     "WITH RECURSIVE above(class, oid, base) AS ( \
        SELECT 'pg_class'::regclass::oid, o, o FROM unnest($1) AS o \
        UNION SELECT CASE WHEN r.oid IS NULL THEN d.classid ELSE 'pg_class'::regclass END, \
@@ -107,24 +107,24 @@ pub const VIEWS: &str = concat!(
        LEFT JOIN pg_rewrite AS r ON d.classid = 'pg_rewrite'::regclass AND r.oid = d.objid \
        WHERE r.oid IS NULL OR (r.ev_type = '1' AND r.ev_class <> a.oid)) \
      SELECT v.oid::int8 AS oid, ",
-    named!("v.oid"),
+    workflow_table_name!("v.oid"),
     " AS name, min(",
-    named!("a.base"),
+    workflow_table_name!("a.base"),
     ") AS base FROM above AS a JOIN pg_class AS v ON v.oid = a.oid \
      WHERE a.class = 'pg_class'::regclass AND v.relkind = 'm' GROUP BY v.oid ORDER BY 2"
 );
 
 /// Selects the triggers that fire in ordinary sessions.
-pub const TRIGGERS: &str = concat!(
+pub const TRIGGERS_SQL: &str = concat!(
     "SELECT t.tgname AS name, t.tgrelid::int8 AS table, ",
-    named!("t.tgrelid"),
+    workflow_table_name!("t.tgrelid"),
     " AS table_name, t.tgtype AS type, t.tgfoid::int8 AS function, encode(t.tgargs, 'escape') AS arguments \
      FROM pg_trigger AS t \
      WHERE t.tgrelid = ANY ($1) AND NOT t.tgisinternal AND t.tgenabled IN ('O', 'A') ORDER BY t.tgrelid, t.tgname"
 );
 
 /// Selects functions by OID (`$1`) or by name (`$2`).
-pub const FUNCTIONS: &str = "SELECT p.oid::int8 AS oid, n.nspname AS schema, p.proname AS name, p.prosecdef AS definer, \
+pub const FUNCTIONS_SQL: &str = "SELECT p.oid::int8 AS oid, n.nspname AS schema, p.proname AS name, p.prosecdef AS definer, \
        CASE WHEN l.lanname IN ('c', 'internal') THEN '' WHEN p.prosrc = '' THEN pg_get_functiondef(p.oid) \
          ELSE p.prosrc END AS source, \
        coalesce(p.proconfig, '{}') AS settings \
@@ -133,9 +133,9 @@ pub const FUNCTIONS: &str = "SELECT p.oid::int8 AS oid, n.nspname AS schema, p.p
        AND n.nspname NOT IN ('pg_catalog', 'information_schema') ORDER BY p.oid LIMIT 500";
 
 /// Selects tables by name (`$1`), with the worker's privileges on them.
-pub const TABLES_NAMED: &str = concat!(
+pub const TABLES_BY_NAME_SQL: &str = concat!(
     "SELECT c.oid::int8 AS oid, s.nspname AS schema, c.relname AS name, ",
-    named!("c.oid"),
+    workflow_table_name!("c.oid"),
     " AS full_name, has_schema_privilege(s.oid, 'USAGE') AS usable, \
        has_any_column_privilege(c.oid, 'SELECT') AS may_select, has_any_column_privilege(c.oid, 'INSERT') AS may_insert, \
        has_any_column_privilege(c.oid, 'UPDATE') AS may_update, has_table_privilege(c.oid, 'DELETE') AS may_delete \
@@ -145,21 +145,21 @@ pub const TABLES_NAMED: &str = concat!(
 );
 
 /// Selects the rewrite rules on `INSERT`, `UPDATE` and `DELETE`.
-pub const RULES: &str = concat!(
+pub const REWRITE_RULES_SQL: &str = concat!(
     "SELECT r.rulename AS name, r.ev_class::int8 AS table, ",
-    named!("r.ev_class"),
+    workflow_table_name!("r.ev_class"),
     " AS table_name, r.ev_type::text AS event, \
        ARRAY(SELECT DISTINCT ",
-    named!("d.refobjid"),
+    workflow_table_name!("d.refobjid"),
     " FROM pg_depend AS d WHERE d.classid = 'pg_rewrite'::regclass AND d.objid = r.oid \
          AND d.refclassid = 'pg_class'::regclass AND d.refobjid <> ALL ($1)) AS others \
      FROM pg_rewrite AS r WHERE r.ev_class = ANY ($1) AND r.ev_type <> '1' ORDER BY r.ev_class, r.rulename"
 );
 
 /// Selects the publications of the tables, and whether each table has a replica identity.
-pub const PUBLISHED: &str = concat!(
+pub const PUBLICATIONS_SQL: &str = concat!(
     "SELECT p.pubname AS publication, l.oid::int8 AS table, ",
-    named!("l.oid"),
+    workflow_table_name!("l.oid"),
     " AS table_name, p.pubdelete AS deletes, p.pubupdate AS updates, \
        CASE l.relreplident WHEN 'f' THEN true WHEN 'n' THEN false ELSE EXISTS (SELECT FROM pg_index AS i \
          WHERE i.indrelid = l.oid AND CASE l.relreplident WHEN 'd' THEN i.indisprimary ELSE i.indisreplident END) \
@@ -173,15 +173,15 @@ pub const PUBLISHED: &str = concat!(
 );
 
 /// Selects the subscriptions that replicate into the tables.
-pub const SUBSCRIBED: &str = concat!(
+pub const SUBSCRIPTIONS_SQL: &str = concat!(
     "SELECT s.subname AS subscription, ",
-    named!("r.srrelid"),
+    workflow_table_name!("r.srrelid"),
     " AS table_name FROM pg_subscription_rel AS r JOIN pg_subscription AS s ON s.oid = r.srsubid \
      WHERE r.srrelid = ANY ($1) ORDER BY 1, 2"
 );
 
 /// Selects the unique indexes and their columns.
-pub const UNIQUE: &str = "SELECT i.indrelid::int8 AS table, x.relname AS index, \
+pub const UNIQUE_INDEXES_SQL: &str = "SELECT i.indrelid::int8 AS table, x.relname AS index, \
        ARRAY(SELECT a.attname FROM pg_attribute AS a WHERE a.attrelid = i.indrelid AND a.attnum > 0 \
          AND (a.attnum = ANY ((i.indkey::int2[])[0:i.indnkeyatts - 1]) OR (i.indexprs IS NOT NULL \
            AND EXISTS (SELECT FROM pg_depend AS d WHERE d.classid = 'pg_class'::regclass AND d.objid = i.indexrelid \
@@ -193,7 +193,7 @@ pub const UNIQUE: &str = "SELECT i.indrelid::int8 AS table, x.relname AS index, 
 
 /// Selects all columns, each with whether a domain or a check constraint forbids NULL, whether it
 /// may refer to a large object, and whether it is part of a foreign key.
-pub const COLUMNS: &str = concat!(
+pub const COLUMNS_SQL: &str = concat!(
     "WITH RECURSIVE own AS (SELECT a.attrelid, a.attnum, a.attname, a.atttypid FROM pg_attribute AS a \
        WHERE a.attrelid = ANY ($1) AND a.attnum > 0 AND NOT a.attisdropped), \
      base(domain, oid, must) AS ( \
@@ -201,7 +201,7 @@ pub const COLUMNS: &str = concat!(
        UNION ALL SELECT b.domain, u.oid, u.typnotnull FROM base AS b JOIN pg_type AS t ON t.oid = b.oid \
        JOIN pg_type AS u ON t.typtype = 'd' AND u.oid = t.typbasetype) \
      SELECT own.attrelid::int8 AS table, ",
-    named!("own.attrelid"),
+    workflow_table_name!("own.attrelid"),
     " AS table_name, own.attname AS name, bool_or(b.must) OR EXISTS (SELECT FROM pg_constraint AS k \
          WHERE k.conrelid = own.attrelid AND k.contype = 'c' AND k.conkey = ARRAY[own.attnum] \
          AND pg_get_constraintdef(k.oid) = format('CHECK ((%I IS NOT NULL))', own.attname)) AS never_null, \
@@ -213,12 +213,12 @@ pub const COLUMNS: &str = concat!(
 );
 
 /// Selects the column names of each table.
-pub const COLUMN_NAMES: &str = "SELECT a.attrelid::int8 AS table, array_agg(a.attname ORDER BY a.attnum) AS names \
+pub const COLUMN_NAMES_SQL: &str = "SELECT a.attrelid::int8 AS table, array_agg(a.attname ORDER BY a.attnum) AS names \
      FROM pg_attribute AS a WHERE a.attrelid = ANY ($1) AND a.attnum > 0 AND NOT a.attisdropped GROUP BY a.attrelid";
 
 /// Selects the `only` filters whose value is missing from the planner statistics, if those list all
 /// distinct values of the column. `$1` to `$4`: schemas, tables, columns and values.
-pub const UNSEEN: &str = "SELECT DISTINCT w.t AS table, w.c AS column \
+pub const UNMATCHED_FILTERS_SQL: &str = "SELECT DISTINCT w.t AS table, w.c AS column \
      FROM unnest($1::text[], $2::text[], $3::text[], $4::text[]) AS w(s, t, c, v) \
      JOIN pg_stats AS p ON p.schemaname = w.s::name AND p.tablename = w.t::name AND p.attname = w.c::name \
      CROSS JOIN LATERAL (SELECT p.most_common_vals::text::text[]) AS k(known) \
@@ -226,50 +226,50 @@ pub const UNSEEN: &str = "SELECT DISTINCT w.t AS table, w.c AS column \
 
 /// Selects the tables that have exactly the same columns as a table in `$1`, excluding the covered
 /// tables in `$2`.
-pub const TWINS: &str = concat!(
+pub const LOOK_ALIKE_TABLES_SQL: &str = concat!(
     "WITH shape AS (SELECT c.oid, count(*) AS n, sum(hashtextextended(a.attname::text, a.atttypid::int8)) AS hash \
        FROM pg_class AS c JOIN pg_attribute AS a ON a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped \
        WHERE ",
-    made_by_people!(),
+    is_user_table!(),
     " GROUP BY c.oid) \
      SELECT o.oid::int8 AS oid, ",
-    named!("o.oid"),
+    workflow_table_name!("o.oid"),
     " AS name, min(",
-    named!("l.oid"),
+    workflow_table_name!("l.oid"),
     ") AS of, max(o.n) AS columns FROM shape AS l JOIN shape AS o ON o.hash = l.hash AND o.n = l.n \
      WHERE l.oid = ANY ($1) AND o.oid <> ALL ($2) GROUP BY o.oid ORDER BY 2"
 );
 
 /// Selects the tables outside `$1` that have a column whose normalized name is in `$2`.
-pub const NAMESAKES: &str = concat!(
+pub const IDENTIFIER_COLUMNS_SQL: &str = concat!(
     "SELECT c.oid::int8 AS oid, ",
-    named!("c.oid"),
+    workflow_table_name!("c.oid"),
     " AS name, array_agg(a.attname ORDER BY a.attnum) AS alike, \
        ARRAY(SELECT o.attname FROM pg_attribute AS o \
          WHERE o.attrelid = c.oid AND o.attnum > 0 AND NOT o.attisdropped) AS columns \
      FROM pg_class AS c JOIN pg_attribute AS a ON a.attrelid = c.oid \
      WHERE a.attnum > 0 AND NOT a.attisdropped AND lower(translate(a.attname, '_- ', '')) = ANY ($2::text[]) \
        AND c.oid <> ALL ($1) AND NOT c.relispartition AND ",
-    made_by_people!(),
+    is_user_table!(),
     " GROUP BY c.oid ORDER BY 2"
 );
 
 /// Selects the installed extensions.
-pub const EXTENSIONS: &str = "SELECT extname AS name FROM pg_extension ORDER BY 1";
+pub const EXTENSIONS_SQL: &str = "SELECT extname AS name FROM pg_extension ORDER BY 1";
 
 /// Selects the additional databases that a store's spec declares or used to declare. `$1` is the
 /// setting that marks them. Selects nothing when it runs in one of those databases, or in that of a
 /// failover drill.
-pub const DATABASES: &str = "WITH marked AS (SELECT d.datname FROM pg_database AS d JOIN pg_db_role_setting AS s \
+pub const DECLARED_DATABASES_SQL: &str = "WITH marked AS (SELECT d.datname FROM pg_database AS d JOIN pg_db_role_setting AS s \
        ON s.setdatabase = d.oid AND s.setrole = 0 AND $1 = ANY (s.setconfig)) \
      SELECT datname AS name FROM marked WHERE current_database() !~ '^drill-' \
        AND current_database() NOT IN (SELECT datname FROM marked) ORDER BY 1";
 
 /// Selects the inactive logical replication slots, for which the server retains WAL.
-pub const SLOTS: &str = "SELECT slot_name AS name FROM pg_replication_slots \
+pub const INACTIVE_SLOTS_SQL: &str = "SELECT slot_name AS name FROM pg_replication_slots \
      WHERE NOT active AND NOT temporary AND slot_type = 'logical' AND restart_lsn IS NOT NULL ORDER BY 1";
 
 /// Counts the prepared transactions that have been open for over an hour. Their names are not read,
 /// because they can contain arbitrary text.
-pub const PREPARED: &str = "SELECT count(*) AS count FROM pg_prepared_xacts \
+pub const OLD_PREPARED_TRANSACTIONS_SQL: &str = "SELECT count(*) AS count FROM pg_prepared_xacts \
      WHERE database = current_database() AND prepared < now() - interval '1 hour'";

@@ -5,46 +5,46 @@
 
 use serde::Deserialize;
 
-use super::source::{Function, Named};
+use super::source::{FunctionDefinition, ReferencedTable};
 use crate::tenants::TenantSchemas;
 use domicile_ledger::model::Finding;
 
 /// All inputs from which the scan derives its findings.
 #[derive(Clone, Debug, Default)]
-pub struct TablesSeen {
+pub struct CatalogSnapshot {
     /// The rules' tables, with their partitions and inheritance children.
-    pub listed: Vec<Listed>,
+    pub listed: Vec<ListedTable>,
     /// Unlisted parents of listed tables.
-    pub parents: Vec<Parent>,
+    pub parents: Vec<UnlistedParent>,
     /// Foreign keys to tables from which an erasure deletes rows.
-    pub keys: Vec<Key>,
+    pub foreign_keys: Vec<IncomingKey>,
     /// Materialized views that depend on the listed tables.
-    pub views: Vec<View>,
+    pub views: Vec<MaterializedView>,
     pub triggers: Vec<Trigger>,
     /// The functions that the triggers call, directly or indirectly.
-    pub functions: Vec<Function>,
+    pub functions: Vec<FunctionDefinition>,
     /// Tables whose names appear in those functions.
-    pub tables: Vec<Named>,
+    pub referenced_tables: Vec<ReferencedTable>,
     /// The search path of the worker's role.
-    pub path: Vec<String>,
-    pub rules: Vec<Rewrite>,
-    pub published: Vec<Published>,
-    pub subscribed: Vec<Subscribed>,
-    pub unique: Vec<Unique>,
+    pub search_path: Vec<String>,
+    pub rewrite_rules: Vec<RewriteRule>,
+    pub publications: Vec<PublishedTable>,
+    pub subscriptions: Vec<SubscribedTable>,
+    pub unique_indexes: Vec<UniqueIndex>,
     /// All columns of the listed tables.
-    pub columns: Vec<Column>,
-    pub unseen: Vec<Unseen>,
-    pub alike: Alike,
-    pub extensions: Vec<Name>,
+    pub columns: Vec<ListedColumn>,
+    pub unmatched_filters: Vec<UnmatchedFilter>,
+    pub similar: SimilarTables,
+    pub extensions: Vec<NameRow>,
     /// The schemas that the rules' patterns matched.
     pub tenants: TenantSchemas,
     /// Other databases of the same store.
-    pub databases: Vec<Name>,
-    pub slots: Vec<Name>,
+    pub databases: Vec<NameRow>,
+    pub inactive_slots: Vec<NameRow>,
     /// The number of prepared transactions that are older than one hour.
-    pub prepared: i64,
+    pub old_prepared_transactions: i64,
     /// The findings of [`crate::coverage`].
-    pub coverage: Vec<Finding>,
+    pub foreign_key_findings: Vec<Finding>,
 }
 
 /// The column names of a table.
@@ -57,16 +57,16 @@ pub struct ColumnNames {
 
 /// Unlisted tables that may hold data of the same data subjects.
 #[derive(Clone, Debug, Default)]
-pub struct Alike {
-    pub twins: Vec<Twin>,
-    pub namesakes: Vec<Namesake>,
+pub struct SimilarTables {
+    pub look_alikes: Vec<LookAlikeTable>,
+    pub with_identifier_columns: Vec<TableWithIdentifier>,
     /// Whether the search timed out, in which case both lists are empty.
-    pub hasty: bool,
+    pub timed_out: bool,
 }
 
 /// A table that a rule covers.
 #[derive(Clone, Debug, Default, Deserialize)]
-pub struct Listed {
+pub struct ListedTable {
     /// The index of the rule.
     pub rule: usize,
     pub oid: u32,
@@ -83,7 +83,7 @@ pub struct Listed {
 
 /// An unlisted parent of a listed table.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Parent {
+pub struct UnlistedParent {
     /// The name of the listed table.
     pub child: String,
     pub parent: String,
@@ -93,7 +93,7 @@ pub struct Parent {
 
 /// A foreign key to a table from which an erasure deletes rows.
 #[derive(Clone, Debug, Default, Deserialize)]
-pub struct Key {
+pub struct IncomingKey {
     pub name: String,
     /// The OID of the referencing table.
     pub child: u32,
@@ -115,7 +115,7 @@ pub struct Key {
 
 /// A materialized view that depends on a listed table.
 #[derive(Clone, Debug, Deserialize)]
-pub struct View {
+pub struct MaterializedView {
     pub oid: u32,
     pub name: String,
     /// The name of one listed table that the view depends on.
@@ -140,30 +140,30 @@ pub struct Trigger {
 
 impl Trigger {
     #[must_use]
-    pub fn of_rows(&self) -> bool {
+    pub fn is_row_level(&self) -> bool {
         self.kind & 1 != 0
     }
 
     /// Returns whether this is a `BEFORE` trigger, which can prevent the change.
     #[must_use]
-    pub fn before(&self) -> bool {
+    pub fn is_before(&self) -> bool {
         self.kind & 2 != 0
     }
 
     #[must_use]
-    pub fn on_delete(&self) -> bool {
+    pub fn fires_on_delete(&self) -> bool {
         self.kind & 8 != 0
     }
 
     #[must_use]
-    pub fn on_update(&self) -> bool {
+    pub fn fires_on_update(&self) -> bool {
         self.kind & 16 != 0
     }
 }
 
 /// A rewrite rule (`CREATE RULE`) on a listed table.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Rewrite {
+pub struct RewriteRule {
     pub name: String,
     /// The table's OID.
     pub table: u32,
@@ -176,7 +176,7 @@ pub struct Rewrite {
 
 /// A listed table in a publication.
 #[derive(Clone, Debug, Default, Deserialize)]
-pub struct Published {
+pub struct PublishedTable {
     pub publication: String,
     /// The table's OID.
     pub table: u32,
@@ -186,19 +186,19 @@ pub struct Published {
     /// Whether the publication includes updates.
     pub updates: bool,
     /// Whether the table has a replica identity.
-    pub identity: bool,
+    #[serde(rename = "identity")] pub has_replica_identity: bool,
 }
 
 /// A listed table that a subscription replicates into.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Subscribed {
+pub struct SubscribedTable {
     pub subscription: String,
     pub table_name: String,
 }
 
 /// A unique index on a listed table.
 #[derive(Clone, Debug, Default, Deserialize)]
-pub struct Unique {
+pub struct UniqueIndex {
     /// The table's OID.
     pub table: u32,
     /// The index name.
@@ -206,12 +206,12 @@ pub struct Unique {
     /// The key columns, including those used in expressions.
     pub columns: Vec<String>,
     /// Whether the index is `NULLS NOT DISTINCT`.
-    pub nulls_too: bool,
+    #[serde(rename = "nulls_too")] pub nulls_not_distinct: bool,
 }
 
 /// A column of a listed table.
 #[derive(Clone, Debug, Default, Deserialize)]
-pub struct Column {
+pub struct ListedColumn {
     /// The table's OID.
     pub table: u32,
     pub table_name: String,
@@ -220,12 +220,12 @@ pub struct Column {
     pub never_null: bool,
     /// Whether the column may refer to a large object.
     pub large_object: bool,
-    pub refers: bool,
+    #[serde(rename = "refers")] pub in_foreign_key: bool,
 }
 
 /// An `only` filter whose value no row has, according to the planner statistics.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Unseen {
+pub struct UnmatchedFilter {
     /// The table's name without its schema.
     pub table: String,
     pub column: String,
@@ -233,34 +233,34 @@ pub struct Unseen {
 
 /// An unlisted table with the same columns as a listed one.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Twin {
+pub struct LookAlikeTable {
     pub oid: u32,
     pub name: String,
     /// The name of the listed table.
-    pub of: String,
+    #[serde(rename = "of")] pub original: String,
     /// The number of columns.
     pub columns: i64,
 }
 
 /// An unlisted table with columns that are named like an identifier.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Namesake {
+pub struct TableWithIdentifier {
     pub oid: u32,
     pub name: String,
     /// The columns that are named like an identifier.
-    pub alike: Vec<String>,
+    #[serde(rename = "alike")] pub identifier_columns: Vec<String>,
     /// All columns of the table.
     pub columns: Vec<String>,
 }
 
 /// The result row of a query that selects only a name.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Name {
+pub struct NameRow {
     pub name: String,
 }
 
 /// The result row of a query that selects only a count.
 #[derive(Clone, Copy, Debug, Deserialize)]
-pub struct Count {
+pub struct CountRow {
     pub count: i64,
 }

@@ -3,56 +3,56 @@
 
 use std::collections::HashSet;
 
-use super::report::{Reach, Said};
-use super::seen::{TablesSeen, Trigger};
-use super::source::{Doing, Function, Use, mentions, uses};
+use super::report::{CoveredTables, ReportBuilder};
+use super::seen::{CatalogSnapshot, Trigger};
+use super::source::{TableOperation, FunctionDefinition, TableAccess, scan_source, table_accesses};
 use crate::legacy_text;
 use crate::postgresql::finding_kinds as kinds;
-use crate::postgresql::statements::quote;
+use crate::postgresql::statements::quote_ident;
 use domicile_ledger::model::Severity;
 
 /// The trigger function of the `lo` extension, which removes the large object that a column refers
 /// to.
-const LARGE_OBJECTS: &str = "lo_manage";
+const LO_MANAGE_FUNCTION: &str = "lo_manage";
 
 /// Adds the findings about triggers to `report`.
-pub fn check(seen: &TablesSeen, reach: &Reach<'_>, said: &mut Said) {
-    let named = |t: &Trigger| (t.name.clone(), t.function);
-    let own = seen.triggers.iter().filter(|t| !reach.is_part(t.table));
-    let own: HashSet<(String, u32)> = own.map(named).collect();
+pub fn check(snapshot: &CatalogSnapshot, covered: &CoveredTables<'_>, report: &mut ReportBuilder) {
+    let trigger_key = |t: &Trigger| (t.name.clone(), t.function);
+    let parent_triggers = snapshot.triggers.iter().filter(|t| !covered.is_partition(t.table));
+    let parent_triggers: HashSet<(String, u32)> = parent_triggers.map(trigger_key).collect();
     // Partitions inherit their parent's triggers, which are reported only once.
-    let again = |t: &&Trigger| reach.is_part(t.table) && own.contains(&named(t));
-    for trigger in seen.triggers.iter().filter(|t| !again(t)) {
-        let fires = (trigger.on_delete() && reach.deletes(trigger.table))
-            || (trigger.on_update() && reach.clearing(trigger.table).next().is_some());
-        let Some(function) = seen.functions.iter().find(|f| f.oid == trigger.function) else {
+    let is_inherited = |t: &&Trigger| covered.is_partition(t.table) && parent_triggers.contains(&trigger_key(t));
+    for trigger in snapshot.triggers.iter().filter(|t| !is_inherited(t)) {
+        let fires = (trigger.fires_on_delete() && covered.deletes_from(trigger.table))
+            || (trigger.fires_on_update() && covered.clearing_rules(trigger.table).next().is_some());
+        let Some(function) = snapshot.functions.iter().find(|f| f.oid == trigger.function) else {
             continue;
         };
-        for used in uses(trigger.function, &seen.functions, &seen.tables, &seen.path) {
+        for access in table_accesses(trigger.function, &snapshot.functions, &snapshot.referenced_tables, &snapshot.search_path) {
             if fires {
-                needs(trigger, &used, said);
+                check_access(trigger, &access, report);
             }
-            fills(trigger, &used, reach, said);
+            check_destination(trigger, &access, covered, report);
         }
         let (name, table) = (&trigger.name, &trigger.table_name);
-        if fires && function.name == LARGE_OBJECTS && !function.definer {
-            said.say(
+        if fires && function.name == LO_MANAGE_FUNCTION && !function.definer {
+            report.add_message(
                 Severity::Blocking,
-                kinds::TRIGGERS,
+                kinds::FAILING_TRIGGERS,
                 format!(
                     "trigger {name} on {table} removes large objects, which only their owner can do: run {}",
-                    definer(function)
+                    security_definer_sql(function)
                 ),
             );
         }
-        let text = mentions(&function.source);
-        if trigger.before()
-            && trigger.of_rows()
-            && trigger.on_delete()
+        let references = scan_source(&function.source);
+        if trigger.is_before()
+            && trigger.is_row_level()
+            && trigger.fires_on_delete()
             && fires
-            && text.returns_null
+            && references.returns_null
         {
-            said.leave_out(
+            report.add_omission(
                 "triggers that keep rows",
                 &format!("rows kept by trigger {name} of {table}"),
                 format!(
@@ -62,8 +62,8 @@ pub fn check(seen: &TablesSeen, reach: &Reach<'_>, said: &mut Said) {
                 legacy_text::trigger_skips_deletion(name, table),
             );
         }
-        if text.hidden {
-            said.leave_out(
+        if references.has_dynamic_table {
+            report.add_omission(
                 "triggers that write to other tables",
                 &format!("tables filled by trigger {name} of {table}"),
                 format!(
@@ -76,58 +76,58 @@ pub fn check(seen: &TablesSeen, reach: &Reach<'_>, said: &mut Said) {
     }
 }
 
-fn full_name(function: &Function) -> String {
-    format!("{}.{}", quote(&function.schema), quote(&function.name))
+fn qualified_name(function: &FunctionDefinition) -> String {
+    format!("{}.{}", quote_ident(&function.schema), quote_ident(&function.name))
 }
 
 /// Returns the statement that makes a function run with its owner's privileges.
-fn definer(function: &Function) -> String {
-    format!("ALTER FUNCTION {} SECURITY DEFINER", full_name(function))
+fn security_definer_sql(function: &FunctionDefinition) -> String {
+    format!("ALTER FUNCTION {} SECURITY DEFINER", qualified_name(function))
 }
 
 /// Reports a missing privilege or search path entry, which would fail every erasure that fires the
 /// trigger.
-fn needs(trigger: &Trigger, used: &Use<'_>, said: &mut Said) {
+fn check_access(trigger: &Trigger, access: &TableAccess<'_>, report: &mut ReportBuilder) {
     let (name, table) = (&trigger.name, &trigger.table_name);
-    let (verb, other) = (used.doing.verb(), &used.table.full_name);
-    if !used.in_path && used.doing != Doing::Select {
-        said.say(
+    let (verb, accessed_table) = (access.operation.verb(), &access.table.full_name);
+    if !access.in_search_path && access.operation != TableOperation::Select {
+        report.add_message(
             Severity::Blocking,
-            kinds::TRIGGERS,
+            kinds::FAILING_TRIGGERS,
             format!(
-                "trigger {name} on {table} {verb} {other}, which is not in the search_path of the worker's role: run ALTER FUNCTION {} \
+                "trigger {name} on {table} {verb} {accessed_table}, which is not in the search_path of the worker's role: run ALTER FUNCTION {} \
                  SET search_path = {}",
-                full_name(used.function),
-                quote(&used.table.schema)
+                qualified_name(access.function),
+                quote_ident(&access.table.schema)
             ),
         );
     }
-    if used.as_worker && !used.doing.is_allowed(used.table) {
-        said.say(
+    if access.as_worker && !access.operation.is_allowed(access.table) {
+        report.add_message(
             Severity::Blocking,
-            kinds::TRIGGERS,
+            kinds::FAILING_TRIGGERS,
             format!(
-                "trigger {name} on {table} {verb} {other}, but the worker's role lacks the privilege to do so: run {}",
-                definer(used.function)
+                "trigger {name} on {table} {verb} {accessed_table}, but the worker's role lacks the privilege to do so: run {}",
+                security_definer_sql(access.function)
             ),
         );
     }
 }
 
 /// Reports a table that the trigger writes to and that no rule covers.
-fn fills(trigger: &Trigger, used: &Use<'_>, reach: &Reach<'_>, said: &mut Said) {
-    let writes = matches!(used.doing, Doing::Insert | Doing::Update);
-    let other = &used.table.full_name;
-    if writes && !reach.has(used.table.oid) {
-        said.leave_out(
+fn check_destination(trigger: &Trigger, access: &TableAccess<'_>, covered: &CoveredTables<'_>, report: &mut ReportBuilder) {
+    let writes = matches!(access.operation, TableOperation::Insert | TableOperation::Update);
+    let accessed_table = &access.table.full_name;
+    if writes && !covered.contains(access.table.oid) {
+        report.add_omission(
             "tables that triggers fill",
-            other,
+            accessed_table,
             format!(
-                "trigger {} on {} writes to {other}, which may hold personal data and is not covered by the rules: add a rule for it, \
+                "trigger {} on {} writes to {accessed_table}, which may hold personal data and is not covered by the rules: add a rule for it, \
                  or change the trigger to omit personal data",
                 trigger.name, trigger.table_name
             ),
-            legacy_text::trigger_destination(&trigger.name, &trigger.table_name, other),
+            legacy_text::trigger_destination(&trigger.name, &trigger.table_name, accessed_table),
         );
     }
 }

@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 use super::Sent;
 use crate::gateway::problem::{Fault, ProblemKind};
 use crate::gateway::strict_json::{Fields, type_of};
-use domicile_connectors::bounded;
+use domicile_connectors::check_combination_limit;
 use domicile_ledger::model::{Identifiers, PrivacyRequestKind};
 use domicile_ledger::spelling::trim;
 use domicile_ledger::workflow_file::Workflow;
@@ -225,7 +225,7 @@ fn too_many(workflow: &Workflow, person: &Identifiers, at: &str, faults: &mut Ve
             .system
             .needs()
             .iter()
-            .find_map(|names| bounded(person, names).err());
+            .find_map(|names| check_combination_limit(person, names).err());
         if let Some(failure) = refused {
             let detail = format!(
                 "target {} cannot process the request: {}",

@@ -69,7 +69,7 @@ impl Connector for Fake {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
-    ) -> BoxFuture<'a, Result<Answer<Evidence>, TargetError>> {
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
         async move {
             if self.hangs {
                 std::future::pending::<()>().await;
@@ -79,7 +79,7 @@ impl Connector for Fake {
             if self.tires && self.erased.lock().unwrap().len() > 1 {
                 return Err(TargetError::new(FailureReason::Timeout, "too much"));
             }
-            let mut answer: Answer<Evidence> = subjects
+            let mut answer: SubjectResults<Evidence> = subjects
                 .iter()
                 .map(|subject| {
                     if self.locked.contains(id(subject)) {
@@ -115,7 +115,7 @@ impl Connector for Fake {
         &'a self,
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
-    ) -> BoxFuture<'a, Result<Answer<Presence>, TargetError>> {
+    ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
         async move {
             assert_eq!(subjects.len(), erased.len());
             if self.hangs_later {
@@ -131,11 +131,11 @@ impl Connector for Fake {
             let there = self.there.lock().unwrap();
             let presence = |subject| {
                 Ok(if there.contains(id(subject)) {
-                    Presence::StillThere
+                    Presence::Present
                 } else {
                     Presence::Absent {
                         evidence: Evidence::default(),
-                        bounded: None,
+                        residue_until: None,
                     }
                 })
             };

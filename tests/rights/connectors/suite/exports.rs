@@ -42,7 +42,7 @@ fn no_room() -> TargetError {
 }
 
 impl ExportWriter for Taker {
-    fn record<'a>(
+    fn write_record<'a>(
         &'a mut self,
         collection: &'a str,
         record: &'a Value,
@@ -53,14 +53,14 @@ impl ExportWriter for Taker {
         async { taken }.boxed()
     }
 
-    fn file<'a>(&'a mut self, name: &'a str) -> BoxFuture<'a, Result<(), TargetError>> {
+    fn start_file<'a>(&'a mut self, name: &'a str) -> BoxFuture<'a, Result<(), TargetError>> {
         let taken = self
             .take()
             .map(|all| all.push(Piece::File(name.into(), Vec::new())));
         async { taken }.boxed()
     }
 
-    fn bytes<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), TargetError>> {
+    fn write_bytes<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), TargetError>> {
         let taken = self.take().map(|all| match all.last_mut() {
             Some(Piece::File(_, all)) => all.extend(bytes),
             other => panic!("bytes without a file, after {other:?}"),
@@ -158,7 +158,7 @@ pub async fn an_export_that_cant_go_on_ends<W: World>() {
         matches!(reason, FailureReason::Timeout | FailureReason::Unreachable),
         "{reason}"
     );
-    assert!(took < (LIMITS.connect + LIMITS.answer) * 2, "{took:?}");
+    assert!(took < (LIMITS.connect + LIMITS.response) * 2, "{took:?}");
     world.thaw();
     until("the connector recovers", async || {
         export(&*c, &one, usize::MAX).await.0.is_ok()

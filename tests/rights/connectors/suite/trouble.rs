@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use domicile::connectors::{Answer, Connector, TargetError, Presence};
+use domicile::connectors::{SubjectResults, Connector, TargetError, Presence};
 use domicile::ledger::model::{Evidence, Identifiers};
 
 use super::{World, erase, erased, is_absent, person, probe};
@@ -43,7 +43,7 @@ async fn plant<W: World>(world: &W, people: &[Identifiers]) {
 async fn held<W: World>(
     world: &W,
     people: &[Identifiers],
-    said: &Result<Answer<Evidence>, TargetError>,
+    said: &Result<SubjectResults<Evidence>, TargetError>,
     when: &str,
 ) {
     for (one, answer) in people.iter().zip(said.iter().flatten()) {
@@ -67,7 +67,7 @@ async fn goes_on<W: World>(world: &W, c: &dyn Connector, people: &[Identifiers],
     }
     for seen in probe(c, people, &evidence).await.unwrap() {
         // The erasure may not have reached a replica yet.
-        let gone = is_absent(&seen) || matches!(seen, Ok(Presence::Unsettled { .. }));
+        let gone = is_absent(&seen) || matches!(seen, Ok(Presence::NotDurable { .. }));
         assert!(gone, "after {when}: {seen:?}");
     }
 }
@@ -79,7 +79,7 @@ pub async fn trouble_erases_nobody<W: World>() {
         let (people, when) = (people(round), format!("{trouble:?}"));
         plant(&world, &people).await;
         let there = probe(&*old, &people, &[]).await.unwrap();
-        assert!(there.iter().all(|seen| *seen == Ok(Presence::StillThere)));
+        assert!(there.iter().all(|seen| *seen == Ok(Presence::Present)));
         if !world.trouble(trouble).await {
             println!("{} has no {trouble:?}", std::any::type_name::<W>());
             continue;

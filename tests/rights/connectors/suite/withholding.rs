@@ -1,6 +1,6 @@
 //! Conformance tests for `withhold`.
 
-use domicile::connectors::{Limits, FailureReason};
+use domicile::connectors::{ConnectorLimits, FailureReason};
 use domicile::ledger::model::{Evidence, Severity};
 use domicile::ledger::workflow_file::Target;
 
@@ -38,7 +38,7 @@ pub async fn withheld_values_are_not_exported<W: World>() {
     }
     let world = W::new().await;
     // The suite's short timeouts do not suffice for megabytes on a busy machine.
-    let connect = |entries: &[&str]| world.withholding(entries, Limits::default());
+    let connect = |entries: &[&str]| world.withholding(entries, ConnectorLimits::default());
     for (subject, repeats) in [(person(1), 1), (person(2), W::LONG_VALUE / SECRET.len())] {
         world.plant(&subject).await;
         let entries = world.plant_secret(&subject, repeats).await;

@@ -3,46 +3,46 @@
 //! The literals are the output of commit 19dc5ed. Never update them.
 
 use super::super::seen::{
-    Alike, Column, Key, Listed, Name, Namesake, Parent, Published, Rewrite, Subscribed, Trigger,
-    Twin, View,
+    SimilarTables, ListedColumn, IncomingKey, ListedTable, NameRow, TableWithIdentifier, UnlistedParent, PublishedTable, RewriteRule, SubscribedTable, Trigger,
+    LookAlikeTable, MaterializedView,
 };
-use super::super::source::{Function, Named};
+use super::super::source::{FunctionDefinition, ReferencedTable};
 use super::*;
 use domicile_ledger::model::{Finding, Severity};
 
 /// Returns a catalog with only the table `people`, whose OID is 1.
-fn catalog() -> TablesSeen {
-    TablesSeen {
-        listed: vec![Listed {
+fn catalog() -> CatalogSnapshot {
+    CatalogSnapshot {
+        listed: vec![ListedTable {
             oid: 1,
             name: "people".into(),
             kind: "r".into(),
             root: true,
-            ..Listed::default()
+            ..ListedTable::default()
         }],
-        ..TablesSeen::default()
+        ..CatalogSnapshot::default()
     }
 }
 
-fn omissions(seen: &TablesSeen) -> Vec<Finding> {
+fn omissions(snapshot: &CatalogSnapshot) -> Vec<Finding> {
     let rule = TableErasure {
         table: "people".into(),
         columns: [("item_id".to_owned(), "customerId".to_owned())].into(),
         ..TableErasure::default()
     };
-    let mut all = findings(seen, &[rule]).findings;
-    all.retain(|finding| finding.severity == Severity::Omission);
-    all
+    let mut reported = derive_findings(snapshot, &[rule]).findings;
+    reported.retain(|finding| finding.severity == Severity::Omission);
+    reported
 }
 
 /// Asserts that the omissions are exactly these, each with its name and its earlier text.
 #[track_caller]
-fn assert_omissions(seen: &TablesSeen, expected: &[(&str, &str)]) {
-    let all = omissions(seen);
-    assert_eq!(all.len(), expected.len(), "{all:#?}");
+fn assert_omissions(snapshot: &CatalogSnapshot, expected: &[(&str, &str)]) {
+    let reported = omissions(snapshot);
+    assert_eq!(reported.len(), expected.len(), "{reported:#?}");
     for (name, text) in expected {
         let matches = |f: &Finding| f.name() == *name && f.matches_acceptance(text);
-        assert!(all.iter().any(matches), "{name}: {text}: {all:#?}");
+        assert!(reported.iter().any(matches), "{name}: {text}: {reported:#?}");
     }
 }
 
@@ -50,12 +50,12 @@ fn strings(texts: &[&str]) -> Vec<String> {
     texts.iter().map(|text| (*text).to_owned()).collect()
 }
 
-fn names(name: &str) -> Vec<Name> {
-    vec![Name { name: name.into() }]
+fn names(name: &str) -> Vec<NameRow> {
+    vec![NameRow { name: name.into() }]
 }
 
-fn set_null_key(child: &str, parent: &str, columns: &[&str]) -> Key {
-    Key {
+fn set_null_key(child: &str, parent: &str, columns: &[&str]) -> IncomingKey {
+    IncomingKey {
         name: "fk".into(),
         child: 2,
         child_name: child.into(),
@@ -63,14 +63,14 @@ fn set_null_key(child: &str, parent: &str, columns: &[&str]) -> Key {
         parent_name: parent.into(),
         action: "n".into(),
         columns: strings(columns),
-        ..Key::default()
+        ..IncomingKey::default()
     }
 }
 
 #[test]
 fn foreign_keys() {
-    let mut seen = catalog();
-    seen.keys = vec![
+    let mut snapshot = catalog();
+    snapshot.foreign_keys = vec![
         set_null_key("parcels", "people", &["person"]),
         // A second key of the same table is dropped as a duplicate.
         set_null_key("parcels", "people", &["sender"]),
@@ -95,15 +95,15 @@ fn foreign_keys() {
             "rows of visits stay when those of people go, and lose what leads to the person (foreign key fk): list visits",
         ),
     ];
-    assert_omissions(&seen, &expected);
+    assert_omissions(&snapshot, &expected);
 }
 
 #[test]
-fn the_summary_of_too_many_omissions() {
-    let mut seen = catalog();
+fn overflow_summary() {
+    let mut snapshot = catalog();
     let key = |n| set_null_key(&format!("t{n}"), "people", &["person"]);
-    seen.keys = (0..2_005).map(key).collect();
-    let summary = omissions(&seen).pop().unwrap();
+    snapshot.foreign_keys = (0..2_005).map(key).collect();
+    let summary = omissions(&snapshot).pop().unwrap();
     assert_eq!(
         summary.name(),
         "more tables that lose what leads to a person"
@@ -112,11 +112,11 @@ fn the_summary_of_too_many_omissions() {
 }
 
 #[test]
-fn an_accepted_summary_covers_the_omissions_that_it_stood_for() {
-    let mut seen = catalog();
+fn accepted_summary_covers_the_omissions_it_replaced() {
+    let mut snapshot = catalog();
     let key = |n| set_null_key(&format!("t{n}"), "people", &["person"]);
-    seen.keys = (0..503).map(key).collect();
-    let omissions = omissions(&seen);
+    snapshot.foreign_keys = (0..503).map(key).collect();
+    let omissions = omissions(&snapshot);
     let summary = "more tables that lose what leads to a person";
     let covered = omissions
         .iter()
@@ -126,8 +126,8 @@ fn an_accepted_summary_covers_the_omissions_that_it_stood_for() {
 
 #[test]
 fn trigger_functions() {
-    let mut seen = catalog();
-    seen.triggers = vec![Trigger {
+    let mut snapshot = catalog();
+    snapshot.triggers = vec![Trigger {
         name: "note".into(),
         table: 1,
         table_name: "people".into(),
@@ -136,16 +136,16 @@ fn trigger_functions() {
         function: 7,
         ..Trigger::default()
     }];
-    seen.functions = vec![Function {
+    snapshot.functions = vec![FunctionDefinition {
         oid: 7,
         source: "insert into changes values (1); execute format('insert into %I values (1)', a); return null;".into(),
-        ..Function::default()
+        ..FunctionDefinition::default()
     }];
-    seen.tables = vec![Named {
+    snapshot.referenced_tables = vec![ReferencedTable {
         oid: 2,
         name: "changes".into(),
         full_name: "changes".into(),
-        ..Named::default()
+        ..ReferencedTable::default()
     }];
     let expected = [
         (
@@ -162,30 +162,30 @@ fn trigger_functions() {
             "trigger note of people writes to tables whose names its function puts together: list those that hold people's data",
         ),
     ];
-    assert_omissions(&seen, &expected);
+    assert_omissions(&snapshot, &expected);
 }
 
 #[test]
 fn views_parents_and_rewrite_rules() {
-    let mut seen = catalog();
-    seen.views = vec![View {
+    let mut snapshot = catalog();
+    snapshot.views = vec![MaterializedView {
         oid: 2,
         name: "letters".into(),
         base: "people".into(),
     }];
-    let parent = |parent: &str, partition| Parent {
+    let parent = |parent: &str, partition| UnlistedParent {
         child: "people".into(),
         parent: parent.into(),
         partition,
     };
-    seen.parents = vec![parent("everyone", true), parent("beings", false)];
-    seen.listed.push(Listed {
+    snapshot.parents = vec![parent("everyone", true), parent("beings", false)];
+    snapshot.listed.push(ListedTable {
         oid: 3,
         name: "people_remote".into(),
         kind: "f".into(),
-        ..Listed::default()
+        ..ListedTable::default()
     });
-    seen.rules = vec![Rewrite {
+    snapshot.rewrite_rules = vec![RewriteRule {
         name: "note".into(),
         table: 1,
         table_name: "people".into(),
@@ -216,38 +216,38 @@ fn views_parents_and_rewrite_rules() {
             "rule note of people names arrivals, which may hold the same people: list it, if the rule fills it",
         ),
     ];
-    assert_omissions(&seen, &expected);
+    assert_omissions(&snapshot, &expected);
 }
 
 #[test]
 fn columns_and_look_alike_tables() {
-    let mut seen = catalog();
-    let column = |name: &str| Column {
+    let mut snapshot = catalog();
+    let column = |name: &str| ListedColumn {
         table: 1,
         table_name: "people".into(),
         name: name.into(),
         large_object: name == "photo",
-        ..Column::default()
+        ..ListedColumn::default()
     };
-    seen.columns = ["item_id", "item_type", "photo"].map(column).into();
-    let namesake = |name: &str, alike: &str, other: &str| Namesake {
+    snapshot.columns = ["item_id", "item_type", "photo"].map(column).into();
+    let with_identifier = |name: &str, identifier_column: &str, other: &str| TableWithIdentifier {
         oid: 3,
         name: name.into(),
-        alike: strings(&[alike]),
-        columns: strings(&[alike, other]),
+        identifier_columns: strings(&[identifier_column]),
+        columns: strings(&[identifier_column, other]),
     };
-    seen.alike = Alike {
-        twins: vec![Twin {
+    snapshot.similar = SimilarTables {
+        look_alikes: vec![LookAlikeTable {
             oid: 2,
             name: "people_2020".into(),
-            of: "people".into(),
+            original: "people".into(),
             columns: 3,
         }],
-        namesakes: vec![
-            namesake("visits", "customer_id", "at"),
-            namesake("comments", "item_id", "item_type"),
+        with_identifier_columns: vec![
+            with_identifier("visits", "customer_id", "at"),
+            with_identifier("comments", "item_id", "item_type"),
         ],
-        hasty: false,
+        timed_out: false,
     };
     let expected = [
         (
@@ -273,27 +273,27 @@ fn columns_and_look_alike_tables() {
              data, with only: {item_type: …}, since things that aren't people have numbers there, too",
         ),
     ];
-    assert_omissions(&seen, &expected);
+    assert_omissions(&snapshot, &expected);
 }
 
 #[test]
 fn logical_replication() {
-    let mut seen = catalog();
-    let published = |publication: &str, table: &str, deletes| Published {
+    let mut snapshot = catalog();
+    let published = |publication: &str, table: &str, deletes| PublishedTable {
         publication: publication.into(),
         table_name: table.into(),
         deletes,
-        identity: true,
-        ..Published::default()
+        has_replica_identity: true,
+        ..PublishedTable::default()
     };
     let many = ["a", "b", "c", "d", "e", "f"].map(|table| published("changes", table, true));
-    seen.published = many.into();
-    seen.published.push(published("warehouse", "people", false));
-    seen.subscribed = vec![Subscribed {
+    snapshot.publications = many.into();
+    snapshot.publications.push(published("warehouse", "people", false));
+    snapshot.subscriptions = vec![SubscribedTable {
         subscription: "crm".into(),
         table_name: "people".into(),
     }];
-    seen.slots = names("cdc");
+    snapshot.inactive_slots = names("cdc");
     let expected = [
         (
             "publication changes",
@@ -314,15 +314,15 @@ fn logical_replication() {
             "nobody reads replication slot cdc, so that the server keeps its log since, with erased rows in it: have it read, or drop it",
         ),
     ];
-    assert_omissions(&seen, &expected);
+    assert_omissions(&snapshot, &expected);
 }
 
 #[test]
 fn server_state() {
-    let mut seen = catalog();
-    seen.databases = names("billing");
-    seen.extensions = names("pg_qualstats");
-    seen.prepared = 2;
+    let mut snapshot = catalog();
+    snapshot.databases = names("billing");
+    snapshot.extensions = names("pg_qualstats");
+    snapshot.old_prepared_transactions = 2;
     let expected = [
         (
             "database billing",
@@ -339,5 +339,5 @@ fn server_state() {
              them back",
         ),
     ];
-    assert_omissions(&seen, &expected);
+    assert_omissions(&snapshot, &expected);
 }

@@ -4,17 +4,17 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn written(text: &str) -> Vec<String> {
-    let all = mentions(text).tables.into_iter();
-    all.map(|(doing, name)| {
+fn table_references(text: &str) -> Vec<String> {
+    let references = scan_source(text).tables.into_iter();
+    references.map(|(operation, name)| {
         let schema = name.schema.map_or_else(String::new, |s| s + ".");
-        format!("{doing:?} {schema}{}", name.name)
+        format!("{operation:?} {schema}{}", name.name)
     })
     .collect()
 }
 
 #[test]
-fn statements_name_their_tables() {
+fn extracts_tables_from_statements() {
     for (text, tables) in [
         (
             "insert into staff_log (before) values (to_jsonb(old))",
@@ -54,50 +54,50 @@ fn statements_name_their_tables() {
         ),
         ("select 1 from a for update", vec!["Select a"]),
     ] {
-        assert_eq!(written(text), tables, "{text}");
+        assert_eq!(table_references(text), tables, "{text}");
     }
 }
 
 #[test]
-fn names_that_are_put_together_are_hidden() {
+fn detects_dynamic_table_names_and_return_null() {
     for text in [
         "execute format('insert into %I.%I values ($1)', a, b)",
         "execute 'insert into log.' || tg_table_name || ' values (1)'",
     ] {
-        assert!(mentions(text).hidden, "{text}");
+        assert!(scan_source(text).has_dynamic_table, "{text}");
     }
     for text in [
         "insert into a values (1)",
         "if tg_op in ('INSERT', 'UPDATE') then end if",
     ] {
-        assert!(!mentions(text).hidden, "{text}");
+        assert!(!scan_source(text).has_dynamic_table, "{text}");
     }
-    assert!(mentions("begin return null; end").returns_null);
-    assert!(!mentions("begin return old; end").returns_null);
+    assert!(scan_source("begin return null; end").returns_null);
+    assert!(!scan_source("begin return old; end").returns_null);
 }
 
-fn function(oid: u32, schema: &str, name: &str, source: &str) -> Function {
-    Function {
+fn function(oid: u32, schema: &str, name: &str, source: &str) -> FunctionDefinition {
+    FunctionDefinition {
         oid,
         schema: schema.into(),
         name: name.into(),
         source: source.into(),
-        ..Function::default()
+        ..FunctionDefinition::default()
     }
 }
 
-fn table(oid: u32, schema: &str, name: &str) -> Named {
-    Named {
+fn table(oid: u32, schema: &str, name: &str) -> ReferencedTable {
+    ReferencedTable {
         oid,
         schema: schema.into(),
         name: name.into(),
         full_name: format!("{schema}.{name}"),
-        ..Named::default()
+        ..ReferencedTable::default()
     }
 }
 
 #[test]
-fn calls_are_followed_with_whose_rights_they_run() {
+fn follows_calls_with_their_privileges_and_search_path() {
     let mut functions = [
         function(1, "app", "note", "perform write(old); perform note()"),
         function(2, "app", "write", "insert into log values (1)"),
@@ -105,22 +105,22 @@ fn calls_are_followed_with_whose_rights_they_run() {
     ];
     let tables = [table(7, "app", "log"), table(8, "app", "wrong")];
     let path = ["app".to_owned()];
-    let found = uses(1, &functions, &tables, &path);
-    assert_eq!(found.len(), 1);
-    assert!(found[0].table.oid == 7 && found[0].as_worker && found[0].in_path);
+    let accesses = table_accesses(1, &functions, &tables, &path);
+    assert_eq!(accesses.len(), 1);
+    assert!(accesses[0].table.oid == 7 && accesses[0].as_worker && accesses[0].in_search_path);
     functions[0].definer = true;
-    assert!(!uses(1, &functions, &tables, &path)[0].as_worker);
+    assert!(!table_accesses(1, &functions, &tables, &path)[0].as_worker);
     // The schema is not on the role's search path, but only one table has this name.
     functions[0].source = "insert into log values (1)".into();
-    assert!(!uses(1, &functions, &tables, &[])[0].in_path);
+    assert!(!table_accesses(1, &functions, &tables, &[])[0].in_search_path);
     functions[0].settings = vec!["search_path=\"app\", pg_temp".into()];
-    assert!(uses(1, &functions, &tables, &[])[0].in_path);
-    assert!(uses(9, &functions, &tables, &path).is_empty());
+    assert!(table_accesses(1, &functions, &tables, &[])[0].in_search_path);
+    assert!(table_accesses(9, &functions, &tables, &path).is_empty());
 }
 
 proptest! {
     #[test]
-    fn any_text_can_be_read(text in "(insert into |update |from |select |[a-c.\"'(); -/*]|\\PC){0,40}") {
-        let _ = mentions(&text);
+    fn scanning_arbitrary_text_does_not_panic(text in "(insert into |update |from |select |[a-c.\"'(); -/*]|\\PC){0,40}") {
+        let _ = scan_source(&text);
     }
 }
