@@ -31,8 +31,8 @@ struct UnsearchedReporter {
 
 impl UnsearchedReporter {
     fn annotate(&self, subject: Subject<'_>, evidence: &mut Evidence) {
-        let has = |name: &str| subject.identifiers.has(name);
-        let unsearched = self.requirements.unsearched(has);
+        let has_identifier = |name: &str| subject.identifiers.has(name);
+        let unsearched = self.requirements.unsearched(has_identifier);
         if !unsearched.is_empty() {
             evidence
                 .0
@@ -69,10 +69,10 @@ impl Connector for UnsearchedReporter {
     fn export<'a>(
         &'a self,
         subject: Subject<'a>,
-        to: &'a mut dyn ExportWriter,
+        writer: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
         async move {
-            let mut evidence = self.inner.export(subject, to).await?;
+            let mut evidence = self.inner.export(subject, writer).await?;
             self.annotate(subject, &mut evidence);
             Ok(evidence)
         }

@@ -4,24 +4,24 @@
 //! would void existing acceptances and keep requests open after an upgrade. The texts are only matched, never displayed. A new kind
 //! of omission needs no entry here.
 
-use crate::several::Loss;
+use crate::several::CollateralLoss;
 
 /// MongoDB and OpenSearch: an array holds several data subjects.
-pub fn shared_array(of: &str, list: &str, loss: Loss) -> String {
+pub fn shared_array(collection: &str, list: &str, loss: CollateralLoss) -> String {
     let lost = match loss {
-        Loss::Documents => "deletes these documents, with what they have of the others",
-        Loss::List => "clears the whole list, so that nobody finds the others by it any more",
+        CollateralLoss::Documents => "deletes these documents, with what they have of the others",
+        CollateralLoss::Array => "clears the whole list, so that nobody finds the others by it any more",
     };
     format!(
-        "documents of {of} have several people in {list}, and erasing one {lost}: have only the person taken out (takeOut: {list}), \
+        "documents of {collection} have several people in {list}, and erasing one {lost}: have only the person taken out (takeOut: {list}), \
          unless all in such a list is one person's"
     )
 }
 
 /// MongoDB and OpenSearch: a field holds the IDs of several entity types.
-pub fn polymorphic_id(of: &str, field: &str, kind: &str) -> String {
+pub fn polymorphic_id(collection: &str, field: &str, kind: &str) -> String {
     format!(
-        "the rule of {of} leaves out which kind of thing {field} has the number of, so that documents of others with the same number \
+        "the rule of {collection} leaves out which kind of thing {field} has the number of, so that documents of others with the same number \
          go, too: add only: {{{kind}: …}} with what {kind} is where it is a person"
     )
 }
@@ -98,16 +98,16 @@ pub fn unmatched_subjects(stream: &str, subjects: &[&str]) -> String {
 }
 
 /// NATS: stream `name` mirrors or sources the target's stream.
-pub fn downstream(own: &str, name: &str) -> String {
+pub fn downstream(stream: &str, name: &str) -> String {
     format!(
-        "stream {name} copies stream {own}, and keeps who is erased here: make it a target, too"
+        "stream {name} copies stream {stream}, and keeps who is erased here: make it a target, too"
     )
 }
 
 /// NATS: the target's stream mirrors or sources stream `name`.
-pub fn upstream(own: &str, name: &str) -> String {
+pub fn upstream(stream: &str, name: &str) -> String {
     format!(
-        "stream {own} copies stream {name}, which keeps who is erased here, and may bring them back: make it a target, too"
+        "stream {stream} copies stream {name}, which keeps who is erased here, and may bring them back: make it a target, too"
     )
 }
 

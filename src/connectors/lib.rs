@@ -41,10 +41,10 @@ use domicile_ledger::workflow_file::{System, Target};
 /// Performs no I/O. The connector connects on first use, and rereads its credentials whenever it
 /// connects. `tls_dir` holds the workflow's client certificate, `role` is the role that the
 /// certificate authenticates, and `credentials_dir` holds the credentials of all targets.
-pub fn connect_within(
+pub fn build_connector(
     target: &Target,
-    tls: &Path,
-    credentials: &Path,
+    tls_dir: &Path,
+    credentials_dir: &Path,
     role: &str,
     limits: ConnectorLimits,
 ) -> anyhow::Result<Box<dyn Connector>> {
@@ -53,42 +53,42 @@ pub fn connect_within(
             target,
             store.as_ref(),
             erase,
-            tls,
-            credentials,
+            tls_dir,
+            credentials_dir,
             role,
             limits,
         )),
-        System::MySql { erase } => Box::new(mysql::MySql::new(target, erase, credentials, limits)),
+        System::MySql { erase } => Box::new(mysql::MySqlConnector::new(target, erase, credentials_dir, limits)),
         System::MongoDb { erase } => {
-            Box::new(mongodb::MongoDb::new(target, erase, credentials, limits)?)
+            Box::new(mongodb::MongoDbConnector::new(target, erase, credentials_dir, limits)?)
         }
         System::OpenSearch { erase } => Box::new(opensearch::OpenSearch::new(
             target,
             erase,
-            credentials,
+            credentials_dir,
             limits,
         )?),
-        System::Redis { keys } => Box::new(redis::Redis::new(target, keys, credentials, limits)?),
+        System::Redis { keys } => Box::new(redis::Redis::new(target, keys, credentials_dir, limits)?),
         System::Nats {
             stream,
             subjects,
             listed,
-        } => Box::new(nats::Nats::new(
+        } => Box::new(nats::NatsConnector::new(
             target,
             stream,
             subjects,
             listed,
-            credentials,
+            credentials_dir,
             limits,
         )?),
         System::Kafka(cluster) => {
-            Box::new(kafka::Kafka::new(target, cluster, credentials, limits)?)
+            Box::new(kafka::KafkaConnector::new(target, cluster, credentials_dir, limits)?)
         }
-        System::S3(place) => Box::new(s3::S3::new(target, place, credentials, limits)?),
+        System::S3(location) => Box::new(s3::S3::new(target, location, credentials_dir, limits)?),
         System::Webhook(service) => {
-            Box::new(webhook::Webhook::new(target, service, credentials, limits)?)
+            Box::new(webhook::Webhook::new(target, service, credentials_dir, limits)?)
         }
     };
-    let connector = Box::new(withholding::Withholding::new(connector, target));
+    let connector = Box::new(withholding::WithholdingConnector::new(connector, target));
     Ok(alternatives::report_unsearched(connector, target))
 }

@@ -19,15 +19,15 @@ use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::Identifiers;
 use domicile_ledger::spelling;
 
-pub use self::others::goes_on;
+pub use self::others::prefix_overlap_warning;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Piece {
-    Text(String),
+enum Segment {
+    Literal(String),
     /// A placeholder for the identifier with this name.
-    Of(String),
+    Placeholder(String),
     /// `*`, which matches any sequence of bytes.
-    Any,
+    Wildcard,
 }
 
 /// A key with placeholders for identifiers.
@@ -35,174 +35,174 @@ enum Piece {
 pub struct Template {
     /// The template as written in the workflow.
     pub text: String,
-    pieces: Vec<Piece>,
+    segments: Vec<Segment>,
 }
 
 impl Template {
     /// Parses a template in which `*` is a wildcard. Fails if it has no placeholder or violates the
     /// CRD's validation rules.
     pub fn parse(text: &str) -> anyhow::Result<Self> {
-        Self::understand(text, true)
+        Self::parse_with(text, true)
     }
 
     /// Like [`Template::parse`], but `*` and the other glob characters are literal.
-    pub fn exact(text: &str) -> anyhow::Result<Self> {
-        Self::understand(text, false)
+    pub fn parse_literal(text: &str) -> anyhow::Result<Self> {
+        Self::parse_with(text, false)
     }
 
-    fn understand(text: &str, patterns: bool) -> anyhow::Result<Self> {
-        let mut pieces = Vec::new();
+    fn parse_with(text: &str, allow_wildcards: bool) -> anyhow::Result<Self> {
+        let mut segments = Vec::new();
         let mut rest = text;
         while let Some(first) = rest.chars().next() {
             let braces = rest.strip_prefix("{{").or(rest.strip_prefix("}}"));
-            rest = if let Some(more) = braces {
-                write(&mut pieces, first);
-                more
+            rest = if let Some(remainder) = braces {
+                push_literal(&mut segments, first);
+                remainder
             } else if first == '{' {
-                let (name, more) = rest.split_once('}').ok_or_else(|| {
+                let (name, remainder) = rest.split_once('}').ok_or_else(|| {
                     anyhow::anyhow!("invalid template {text}: '{{' has no matching '}}'")
                 })?;
-                pieces.push(Piece::Of(name.trim_start_matches('{').to_owned()));
-                more
+                segments.push(Segment::Placeholder(name.trim_start_matches('{').to_owned()));
+                remainder
             } else {
                 anyhow::ensure!(
-                    first != '}' && !(patterns && "?[]\\".contains(first)),
+                    first != '}' && !(allow_wildcards && "?[]\\".contains(first)),
                     "invalid template {text}: '}}', '?', '[', ']' and '\\' are not allowed outside a placeholder; to match a literal \
                      brace, double it"
                 );
                 match first {
                     // Collapse consecutive wildcards.
-                    '*' if patterns && pieces.last() == Some(&Piece::Any) => {}
-                    '*' if patterns => pieces.push(Piece::Any),
-                    _ => write(&mut pieces, first),
+                    '*' if allow_wildcards && segments.last() == Some(&Segment::Wildcard) => {}
+                    '*' if allow_wildcards => segments.push(Segment::Wildcard),
+                    _ => push_literal(&mut segments, first),
                 }
                 rest.strip_prefix(first).unwrap_or_default()
             };
         }
-        let of = |p: &&Piece| matches!(p, Piece::Of(_));
+        let is_placeholder = |p: &&Segment| matches!(p, Segment::Placeholder(_));
         anyhow::ensure!(
-            pieces.iter().any(|p| of(&p)),
+            segments.iter().any(|p| is_placeholder(&p)),
             "invalid template {text}: it has no placeholder, so it would match the same data for every data subject"
         );
-        let beside = pieces
+        let lacks_separator = segments
             .windows(2)
-            .any(|two| !two.iter().any(|p| matches!(p, Piece::Text(_))));
+            .any(|pair| !pair.iter().any(|p| matches!(p, Segment::Literal(_))));
         anyhow::ensure!(
-            !beside,
+            !lacks_separator,
             "invalid template {text}: a placeholder needs a separator between it and '*' or another placeholder, otherwise it would \
              also match other data subjects"
         );
         Ok(Self {
             text: text.to_owned(),
-            pieces,
+            segments,
         })
     }
 
     #[must_use]
-    pub fn placeholders(&self) -> usize {
-        let of = |piece: &&Piece| matches!(piece, Piece::Of(_));
-        self.pieces.iter().filter(of).count()
+    pub fn placeholder_count(&self) -> usize {
+        let is_placeholder = |segment: &&Segment| matches!(segment, Segment::Placeholder(_));
+        self.segments.iter().filter(is_placeholder).count()
     }
 
     /// Returns whether the template has a wildcard, so that finding its keys requires a scan.
     #[must_use]
-    pub fn is_open(&self) -> bool {
-        self.pieces.contains(&Piece::Any)
+    pub fn has_wildcard(&self) -> bool {
+        self.segments.contains(&Segment::Wildcard)
     }
 
     /// Returns a matching key in which every placeholder is `identifier`.
     #[must_use]
-    pub fn example(&self, identifier: &str) -> String {
-        let pieces = self.pieces.iter().map(|piece| match piece {
-            Piece::Text(text) => text.as_str(),
-            Piece::Of(_) => identifier,
-            Piece::Any => "",
+    pub fn example_key(&self, identifier: &str) -> String {
+        let segments = self.segments.iter().map(|segment| match segment {
+            Segment::Literal(text) => text.as_str(),
+            Segment::Placeholder(_) => identifier,
+            Segment::Wildcard => "",
         });
-        pieces.collect()
+        segments.collect()
     }
 
     /// Returns a glob that matches this template's keys for all data subjects.
     #[must_use]
-    pub fn everybody(&self) -> Vec<u8> {
+    pub fn wildcard_glob(&self) -> Vec<u8> {
         let parts: Vec<Vec<u8>> = self
-            .pieces
+            .segments
             .iter()
-            .fold(vec![Vec::new()], |mut parts, piece| {
-                match piece {
-                    Piece::Text(text) => {
+            .fold(vec![Vec::new()], |mut parts, segment| {
+                match segment {
+                    Segment::Literal(text) => {
                         if let Some(last) = parts.last_mut() {
                             last.extend_from_slice(text.as_bytes());
                         }
                     }
-                    Piece::Of(_) | Piece::Any => parts.push(Vec::new()),
+                    Segment::Placeholder(_) | Segment::Wildcard => parts.push(Vec::new()),
                 }
                 parts
             });
-        Pattern { parts }.glob()
+        KeyPattern { parts }.glob()
     }
 
     /// Returns one pattern per combination of the data subject's identifier values and spellings.
     /// Fails if an identifier is missing or could match another data subject's keys.
-    fn fill(&self, identifiers: &Identifiers, guard: &Guard) -> Result<Vec<Pattern>, TargetError> {
+    fn expand(&self, identifiers: &Identifiers, guard: &IdentifierGuard) -> Result<Vec<KeyPattern>, TargetError> {
         let mut names: Vec<String> = Vec::new();
-        for piece in &self.pieces {
-            if let Piece::Of(name) = piece
+        for segment in &self.segments {
+            if let Segment::Placeholder(name) = segment
                 && !names.contains(name)
             {
                 names.push(name.clone());
             }
         }
-        let persons = combinations(identifiers, &names)?;
-        persons
+        let assignments = identifier_combinations(identifiers, &names)?;
+        assignments
             .iter()
-            .map(|values| self.with(values, guard))
+            .map(|values| self.substitute(values, guard))
             .collect()
     }
 
     /// Substitutes one value for each identifier.
-    fn with(&self, values: &BTreeMap<&str, String>, guard: &Guard) -> Result<Pattern, TargetError> {
+    fn substitute(&self, values: &BTreeMap<&str, String>, guard: &IdentifierGuard) -> Result<KeyPattern, TargetError> {
         let mut parts = vec![Vec::new()];
-        let mut before = String::new();
-        for (i, piece) in self.pieces.iter().enumerate() {
-            let text = match piece {
-                Piece::Any => {
+        let mut prefix = String::new();
+        for (i, segment) in self.segments.iter().enumerate() {
+            let text = match segment {
+                Segment::Wildcard => {
                     parts.push(Vec::new());
                     continue;
                 }
-                Piece::Text(text) => text.as_str(),
-                Piece::Of(name) => {
+                Segment::Literal(text) => text.as_str(),
+                Segment::Placeholder(name) => {
                     let value = values.get(name.as_str()).map_or("", String::as_str);
-                    let after = match self.pieces.get(i + 1) {
-                        Some(Piece::Text(text)) => text.as_str(),
+                    let suffix = match self.segments.get(i + 1) {
+                        Some(Segment::Literal(text)) => text.as_str(),
                         _ => "",
                     };
-                    guard.pass(name, value, (&before, after))?;
+                    guard.validate(name, value, (&prefix, suffix))?;
                     value
                 }
             };
-            if parts.len() == 1 && matches!(piece, Piece::Text(_)) {
-                before.push_str(text);
+            if parts.len() == 1 && matches!(segment, Segment::Literal(_)) {
+                prefix.push_str(text);
             }
             if let Some(last) = parts.last_mut() {
                 last.extend_from_slice(text.as_bytes());
             }
         }
-        Ok(Pattern { parts })
+        Ok(KeyPattern { parts })
     }
 }
 
 /// Appends a literal character.
-fn write(pieces: &mut Vec<Piece>, character: char) {
-    if let Some(Piece::Text(text)) = pieces.last_mut() {
+fn push_literal(segments: &mut Vec<Segment>, character: char) {
+    if let Some(Segment::Literal(text)) = segments.last_mut() {
         text.push(character);
     } else {
-        pieces.push(Piece::Text(character.to_string()));
+        segments.push(Segment::Literal(character.to_string()));
     }
 }
 
 /// Returns every combination of the values of these identifiers, in all spellings. Fails if an
 /// identifier is missing or there are too many values.
-pub fn combinations<'n>(
+pub fn identifier_combinations<'n>(
     identifiers: &Identifiers,
     names: &'n [String],
 ) -> Result<Vec<BTreeMap<&'n str, String>>, TargetError> {
@@ -210,31 +210,31 @@ pub fn combinations<'n>(
         required_value(identifiers, name)?;
     }
     check_combination_limit(identifiers, names)?;
-    let mut persons = vec![BTreeMap::new()];
+    let mut combinations = vec![BTreeMap::new()];
     for name in names {
         let values = identifiers.values(name).iter();
         let spellings: BTreeSet<String> = values.flat_map(|value| spellings(value)).collect();
-        let mut more = Vec::with_capacity(persons.len() * spellings.len());
-        for person in &persons {
+        let mut extended = Vec::with_capacity(combinations.len() * spellings.len());
+        for combination in &combinations {
             for spelling in &spellings {
-                let mut person: BTreeMap<&str, String> = person.clone();
-                person.insert(name, spelling.clone());
-                more.push(person);
+                let mut combination: BTreeMap<&str, String> = combination.clone();
+                combination.insert(name, spelling.clone());
+                extended.push(combination);
             }
         }
-        persons = more;
+        combinations = extended;
     }
-    Ok(persons)
+    Ok(combinations)
 }
 
 /// Returns the spellings that an identifier can have in a key: its text forms and, for a UUID, the
 /// forms with and without hyphens.
 pub fn spellings(value: &str) -> Vec<String> {
-    let mut all = spelling::text_variants(value);
+    let mut variants = spelling::text_variants(value);
     if let Ok(uuid) = Uuid::try_parse(spelling::trim(value)) {
-        all.extend([uuid.hyphenated().to_string(), uuid.simple().to_string()]);
+        variants.extend([uuid.hyphenated().to_string(), uuid.simple().to_string()]);
     }
-    all
+    variants
 }
 
 /// Rejects identifiers that could match another data subject's keys.
@@ -243,39 +243,39 @@ pub fn spellings(value: &str) -> Vec<String> {
 /// match `session:12:34:cart`, a key of customer 12. With the templates `a:{id}` and `a:b:{id}`,
 /// the identifier `b:12` in the first yields the key of `12` in the second.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Guard {
+pub struct IdentifierGuard {
     /// Characters that delimit an identifier in any template.
-    borders: BTreeSet<char>,
+    separators: BTreeSet<char>,
     /// The literal text before each template's first placeholder.
-    beginnings: BTreeSet<String>,
+    prefixes: BTreeSet<String>,
 }
 
-impl Guard {
+impl IdentifierGuard {
     /// Builds the guard for all templates of a target.
     #[must_use]
-    pub fn of(templates: &[Template]) -> Self {
+    pub fn from_templates(templates: &[Template]) -> Self {
         let mut guard = Self::default();
         for template in templates {
-            let mut open = false;
-            for (i, piece) in template.pieces.iter().enumerate() {
-                match piece {
-                    Piece::Any => open = true,
-                    Piece::Text(_) => {}
-                    Piece::Of(_) => {
-                        let beside = |at: Option<usize>| match template.pieces.get(at?)? {
-                            Piece::Text(text) => Some(text.as_str()),
+            let mut after_wildcard = false;
+            for (i, segment) in template.segments.iter().enumerate() {
+                match segment {
+                    Segment::Wildcard => after_wildcard = true,
+                    Segment::Literal(_) => {}
+                    Segment::Placeholder(_) => {
+                        let literal_at = |at: Option<usize>| match template.segments.get(at?)? {
+                            Segment::Literal(text) => Some(text.as_str()),
                             _ => None,
                         };
                         guard
-                            .borders
-                            .extend(beside(Some(i + 1)).and_then(|t| t.chars().next()));
-                        let before = beside(i.checked_sub(1)).and_then(|t| t.chars().last());
-                        guard.borders.extend(before.filter(|_| open));
+                            .separators
+                            .extend(literal_at(Some(i + 1)).and_then(|t| t.chars().next()));
+                        let before = literal_at(i.checked_sub(1)).and_then(|t| t.chars().last());
+                        guard.separators.extend(before.filter(|_| after_wildcard));
                     }
                 }
             }
-            if let [Piece::Text(first), Piece::Of(_), ..] = template.pieces.as_slice() {
-                guard.beginnings.insert(first.clone());
+            if let [Segment::Literal(first), Segment::Placeholder(_), ..] = template.segments.as_slice() {
+                guard.prefixes.insert(first.clone());
             }
         }
         guard
@@ -283,29 +283,29 @@ impl Guard {
 
     /// Fails if `value`, placed between the two `surrounding` literals, could match another data
     /// subject's keys.
-    fn pass(&self, name: &str, value: &str, around: (&str, &str)) -> Result<(), TargetError> {
+    fn validate(&self, name: &str, value: &str, surrounding: (&str, &str)) -> Result<(), TargetError> {
         // Hyphens in a UUID are safe, because no other identifier is a prefix of a UUID.
-        let uuid = value.len() == 36 && Uuid::try_parse(value).is_ok();
-        let border = value
+        let is_uuid = value.len() == 36 && Uuid::try_parse(value).is_ok();
+        let separator = value
             .chars()
-            .find(|c| self.borders.contains(c) && !(uuid && *c == '-'));
-        if let Some(border) = border {
+            .find(|c| self.separators.contains(c) && !(is_uuid && *c == '-'));
+        if let Some(separator) = separator {
             return Err(TargetError::new(
                 FailureReason::Identifier,
                 format!(
-                    "the request's {name} contains {border:?}, which this target's key or subject templates use as a separator, so it \
+                    "the request's {name} contains {separator:?}, which this target's key or subject templates use as a separator, so it \
                      could match another data subject's data; erase this data subject from the target manually"
                 ),
             ));
         }
         // With `a:{id}:*` and `a:b:{id}`, the identifier `b` would match all keys of the second
         // template.
-        let (before, filled) = (around.0, format!("{value}{}", around.1));
-        let other = self.beginnings.iter().any(|b| {
+        let (before, filled) = (surrounding.0, format!("{value}{}", surrounding.1));
+        let overlaps_other = self.prefixes.iter().any(|b| {
             b.strip_prefix(before)
-                .is_some_and(|more| !more.is_empty() && filled.starts_with(more))
+                .is_some_and(|remainder| !remainder.is_empty() && filled.starts_with(remainder))
         });
-        if other {
+        if overlaps_other {
             return Err(TargetError::new(
                 FailureReason::Identifier,
                 format!(
@@ -320,20 +320,20 @@ impl Guard {
 
 /// A template expanded for one data subject, stored as the literal parts between its wildcards.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Pattern {
+pub struct KeyPattern {
     parts: Vec<Vec<u8>>,
 }
 
-impl fmt::Debug for Pattern {
+impl fmt::Debug for KeyPattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Pattern(..)")
     }
 }
 
-impl Pattern {
+impl KeyPattern {
     /// Returns the key if the pattern has no wildcard.
     #[must_use]
-    pub fn exact(&self) -> Option<&[u8]> {
+    pub fn exact_key(&self) -> Option<&[u8]> {
         match self.parts.as_slice() {
             [key] => Some(key),
             _ => None,
@@ -346,14 +346,14 @@ impl Pattern {
     }
 
     /// Returns the literal part before the first wildcard.
-    fn head(&self) -> &[u8] {
+    fn prefix(&self) -> &[u8] {
         self.parts.first().map_or(&[], Vec::as_slice)
     }
 
     #[must_use]
     pub fn matches(&self, key: &[u8]) -> bool {
         let [first, middle @ .., last] = self.parts.as_slice() else {
-            return self.exact() == Some(key);
+            return self.exact_key() == Some(key);
         };
         let Some(mut rest) = key
             .strip_prefix(first.as_slice())
@@ -373,74 +373,74 @@ impl Pattern {
     /// Returns the pattern as an escaped glob for Redis's `SCAN ... MATCH`.
     #[must_use]
     pub fn glob(&self) -> Vec<u8> {
-        let mut out = Vec::new();
+        let mut glob = Vec::new();
         for (i, part) in self.parts.iter().enumerate() {
             if i > 0 {
-                out.push(b'*');
+                glob.push(b'*');
             }
             for byte in part {
                 if b"*?[]\\^".contains(byte) {
-                    out.push(b'\\');
+                    glob.push(b'\\');
                 }
-                out.push(*byte);
+                glob.push(*byte);
             }
         }
-        out
+        glob
     }
 }
 
 /// Returns a data subject's patterns, each with the index of its template. Fails if an identifier
 /// is missing or could match another data subject's keys.
-pub fn fill(
+pub fn expand_templates(
     templates: &[Template],
-    guard: &Guard,
+    guard: &IdentifierGuard,
     identifiers: &Identifiers,
-) -> Result<Vec<(usize, Pattern)>, TargetError> {
-    let mut all = Vec::new();
-    for (number, template) in templates.iter().enumerate() {
-        let patterns = template.fill(identifiers, guard)?;
-        all.extend(patterns.into_iter().map(|pattern| (number, pattern)));
+) -> Result<Vec<(usize, KeyPattern)>, TargetError> {
+    let mut expanded = Vec::new();
+    for (template_index, template) in templates.iter().enumerate() {
+        let patterns = template.expand(identifiers, guard)?;
+        expanded.extend(patterns.into_iter().map(|pattern| (template_index, pattern)));
     }
-    Ok(all)
+    Ok(expanded)
 }
 
 /// Finds the data subjects that own a key among many patterns.
-pub struct Index<'p> {
-    patterns: &'p [(usize, &'p Pattern)],
+pub struct PatternIndex<'p> {
+    patterns: &'p [(usize, &'p KeyPattern)],
     /// Pattern indices, keyed by prefix length and then by prefix.
-    heads: BTreeMap<usize, HashMap<&'p [u8], Vec<usize>>>,
+    by_prefix: BTreeMap<usize, HashMap<&'p [u8], Vec<usize>>>,
 }
 
-impl<'p> Index<'p> {
+impl<'p> PatternIndex<'p> {
     /// Indexes patterns, each paired with its owner's position in the batch.
     #[must_use]
-    pub fn new(patterns: &'p [(usize, &'p Pattern)]) -> Self {
-        let mut heads: BTreeMap<usize, HashMap<&[u8], Vec<usize>>> = BTreeMap::new();
+    pub fn new(patterns: &'p [(usize, &'p KeyPattern)]) -> Self {
+        let mut by_prefix: BTreeMap<usize, HashMap<&[u8], Vec<usize>>> = BTreeMap::new();
         for (i, (_, pattern)) in patterns.iter().enumerate() {
-            let head = pattern.head();
-            let of = heads.entry(head.len()).or_default();
-            of.entry(head).or_default().push(i);
+            let prefix = pattern.prefix();
+            let same_length = by_prefix.entry(prefix.len()).or_default();
+            same_length.entry(prefix).or_default().push(i);
         }
-        Self { patterns, heads }
+        Self { patterns, by_prefix }
     }
 
     /// Returns the owner of each pattern that matches the key.
     #[must_use]
-    pub fn whose(&self, key: &[u8]) -> Vec<usize> {
-        let mut out = Vec::new();
-        for (length, heads) in &self.heads {
-            let Some(head) = key.get(..*length) else {
+    pub fn owners(&self, key: &[u8]) -> Vec<usize> {
+        let mut owners = Vec::new();
+        for (length, by_prefix) in &self.by_prefix {
+            let Some(prefix) = key.get(..*length) else {
                 break;
             };
-            for i in heads.get(head).into_iter().flatten() {
-                if let Some((who, pattern)) = self.patterns.get(*i)
+            for i in by_prefix.get(prefix).into_iter().flatten() {
+                if let Some((owner, pattern)) = self.patterns.get(*i)
                     && pattern.matches(key)
                 {
-                    out.push(*who);
+                    owners.push(*owner);
                 }
             }
         }
-        out
+        owners
     }
 }
 

@@ -15,208 +15,208 @@ use bytes::Bytes;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Map, Value, json};
 
-use super::cluster::{Cluster, Topic};
-use super::reading::{Lasts, look};
-use super::{Kafka, Person, keep, keys_of};
+use super::cluster::{KafkaClient, TopicMetadata};
+use super::reading::{KeyStates, scan_keys};
+use super::{KafkaConnector, SubjectKeys, release_client, keys_for_rule};
 use domicile_erasure::connector::{SubjectResults, Presence, Subject, residue_or_default};
 use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::Evidence;
 
 /// Evidence keys, each mapping topic names to a value: the number of tombstones written, and the
 /// partitions' end offsets before that.
-const TOMBSTONES: &str = "tombstones";
-const AFTER: &str = "after";
+const TOMBSTONES_KEY: &str = "tombstones";
+const END_OFFSETS_KEY: &str = "after";
 
 /// The result of erasing a batch of data subjects from one topic.
-struct Done {
+struct TopicErasureResult {
     /// The keys for which tombstones were sent, by partition.
-    buried: BTreeMap<usize, BTreeSet<Bytes>>,
+    tombstones: BTreeMap<usize, BTreeSet<Bytes>>,
     /// The errors of the partitions whose write failed.
-    failed: BTreeMap<usize, TargetError>,
+    errors: BTreeMap<usize, TargetError>,
     /// The end offset of each partition before the tombstones were written.
-    ends: Vec<i64>,
+    end_offsets: Vec<i64>,
     /// Whether the scan completed. If so, a key without a tombstone had no live record.
-    looked: bool,
+    scanned: bool,
 }
 
-impl Kafka {
-    pub(super) async fn erase_all(
+impl KafkaConnector {
+    pub(super) async fn erase_subjects(
         &self,
         subjects: &[Subject<'_>],
     ) -> Result<SubjectResults<Evidence>, TargetError> {
-        let (mut cluster, topics) = self.open(&self.eraser).await?;
-        let people = self.people(subjects);
-        let begun = Instant::now();
-        let mut done = Vec::with_capacity(topics.len());
-        for (number, (rule, topic)) in self.rules.iter().zip(&topics).enumerate() {
-            let keys = keys_of(&people, number);
-            if rule.only_expires() || keys.is_empty() {
-                done.push(None);
+        let (mut client, topics) = self.connect_and_validate(&self.erase_client).await?;
+        let batch = self.subject_keys(subjects);
+        let start = Instant::now();
+        let mut results = Vec::with_capacity(topics.len());
+        for (rule_index, (rule, topic)) in self.rules.iter().zip(&topics).enumerate() {
+            let keys = keys_for_rule(&batch, rule_index);
+            if rule.is_retention_only() || keys.is_empty() {
+                results.push(None);
                 continue;
             }
-            let within = self.limits.bisection.saturating_sub(begun.elapsed());
-            done.push(Some(erase_from(&mut cluster, topic, keys, within).await?));
+            let scan_timeout = self.limits.bisection.saturating_sub(start.elapsed());
+            results.push(Some(erase_from_topic(&mut client, topic, keys, scan_timeout).await?));
         }
-        let whole = done.iter().flatten().all(|done| done.failed.is_empty());
-        if whole {
-            keep(&self.eraser, cluster);
+        let all_succeeded = results.iter().flatten().all(|results| results.errors.is_empty());
+        if all_succeeded {
+            release_client(&self.erase_client, client);
         }
-        let answers = people.into_iter();
-        let answers = answers.map(|person| self.evidence(&person?, &topics, &done));
-        Ok(answers.collect())
+        let evidence = batch.into_iter();
+        let evidence = evidence.map(|subject_keys| self.erasure_evidence(&subject_keys?, &topics, &results));
+        Ok(evidence.collect())
     }
 
     /// Builds the erasure evidence for one data subject, or fails if one of their tombstones could
     /// not be written.
-    fn evidence(
+    fn erasure_evidence(
         &self,
-        person: &[BTreeSet<Bytes>],
-        topics: &[Topic],
-        done: &[Option<Done>],
+        subject_keys: &[BTreeSet<Bytes>],
+        topics: &[TopicMetadata],
+        result: &[Option<TopicErasureResult>],
     ) -> Result<Evidence, TargetError> {
-        let (mut tombstones, mut after) = (Map::new(), Map::new());
-        let (mut any, mut looked) = (false, true);
-        for ((topic, done), keys) in topics.iter().zip(done).zip(person) {
-            let Some(done) = done else {
+        let (mut tombstones, mut end_offsets) = (Map::new(), Map::new());
+        let (mut found, mut all_scanned) = (false, true);
+        for ((topic, result), keys) in topics.iter().zip(result).zip(subject_keys) {
+            let Some(result) = result else {
                 // The topic was not searched.
-                looked = false;
+                all_scanned = false;
                 continue;
             };
             let mut count = 0;
-            for (partition, buried) in &done.buried {
-                let own = keys.intersection(buried).count();
-                if let Some(failure) = done.failed.get(partition).filter(|_| own > 0) {
-                    return Err(failure.clone().mark_maybe_applied());
+            for (partition, tombstone_keys) in &result.tombstones {
+                let subject_tombstones = keys.intersection(tombstone_keys).count();
+                if let Some(error) = result.errors.get(partition).filter(|_| subject_tombstones > 0) {
+                    return Err(error.clone().mark_maybe_applied());
                 }
-                count += own;
+                count += subject_tombstones;
             }
-            any |= done.looked && count > 0;
-            looked &= done.looked;
+            found |= result.scanned && count > 0;
+            all_scanned &= result.scanned;
             tombstones.insert(topic.name.clone(), json!(count));
-            after.insert(topic.name.clone(), json!(done.ends));
+            end_offsets.insert(topic.name.clone(), json!(result.end_offsets));
         }
         let mut evidence = Map::new();
-        evidence.insert(TOMBSTONES.into(), tombstones.into());
-        evidence.insert(AFTER.into(), after.into());
-        if any || looked {
-            evidence.insert(Evidence::FOUND.into(), json!(any));
+        evidence.insert(TOMBSTONES_KEY.into(), tombstones.into());
+        evidence.insert(END_OFFSETS_KEY.into(), end_offsets.into());
+        if found || all_scanned {
+            evidence.insert(Evidence::FOUND.into(), json!(found));
         }
         Ok(Evidence(evidence))
     }
 
-    pub(super) async fn probe_all(
+    pub(super) async fn probe_subjects(
         &self,
         subjects: &[Subject<'_>],
-        erased: &[Evidence],
+        erasure_evidence: &[Evidence],
     ) -> Result<SubjectResults<Presence>, TargetError> {
-        let (mut cluster, topics) = self.open(&self.prober).await?;
-        let people = self.people(subjects);
-        let mut there = vec![false; people.len()];
-        for (number, topic) in topics.iter().enumerate() {
-            let keys = keys_of(&people, number);
+        let (mut client, topics) = self.connect_and_validate(&self.probe_client).await?;
+        let batch = self.subject_keys(subjects);
+        let mut present = vec![false; batch.len()];
+        for (rule_index, topic) in topics.iter().enumerate() {
+            let keys = keys_for_rule(&batch, rule_index);
             if keys.is_empty() {
                 continue;
             }
-            let from = places(&topic.name, &people, erased);
-            let (lasts, _) = look(&mut cluster, topic, &keys, &from, None).await?;
-            let mut lasts = lasts.unwrap_or_default();
+            let start_offsets = probe_start_offsets(&topic.name, &batch, erasure_evidence);
+            let (key_states, _) = scan_keys(&mut client, topic, &keys, &start_offsets, None).await?;
+            let mut key_states = key_states.unwrap_or_default();
             // Fewer tombstones than were written suggest a recreated topic, which has different
             // records at the same offsets.
-            let lacks = people.iter().zip(erased).any(|(person, erased)| {
-                let written = erased.0.get(TOMBSTONES).and_then(|t| t.get(&topic.name));
+            let tombstones_missing = batch.iter().zip(erasure_evidence).any(|(subject_keys, erasure_evidence)| {
+                let written = erasure_evidence.0.get(TOMBSTONES_KEY).and_then(|t| t.get(&topic.name));
                 let written = written.and_then(Value::as_u64).unwrap_or(0);
-                let seen = own(person, number).map_or(0, |keys| of(&lasts, keys).count());
-                own(person, number).is_some() && u64::try_from(seen).unwrap_or(u64::MAX) < written
+                let observed = rule_keys(subject_keys, rule_index).map_or(0, |keys| live_flags(&key_states, keys).count());
+                rule_keys(subject_keys, rule_index).is_some() && u64::try_from(observed).unwrap_or(u64::MAX) < written
             });
-            if lacks {
-                let (all, _) = look(&mut cluster, topic, &keys, &[], None).await?;
-                lasts = all.unwrap_or_default();
+            if tombstones_missing {
+                let (full_scan, _) = scan_keys(&mut client, topic, &keys, &[], None).await?;
+                key_states = full_scan.unwrap_or_default();
             }
-            for (there, person) in there.iter_mut().zip(&people) {
-                *there |= own(person, number).is_some_and(|keys| of(&lasts, keys).any(|live| live));
+            for (present, subject_keys) in present.iter_mut().zip(&batch) {
+                *present |= rule_keys(subject_keys, rule_index).is_some_and(|keys| live_flags(&key_states, keys).any(|live| live));
             }
         }
-        keep(&self.prober, cluster);
-        let absent = self.absent(&topics);
-        let answers = people.into_iter().zip(there).map(|(person, there)| {
-            person.map(|_| {
-                if there {
+        release_client(&self.probe_client, client);
+        let absent = self.absent_presence(&topics);
+        let presences = batch.into_iter().zip(present).map(|(subject_keys, present)| {
+            subject_keys.map(|_| {
+                if present {
                     Presence::Present
                 } else {
                     absent.clone()
                 }
             })
         });
-        Ok(answers.collect())
+        Ok(presences.collect())
     }
 
     /// Builds the probe result for a data subject without live records, including the time by which
     /// the residue is gone.
-    fn absent(&self, topics: &[Topic]) -> Presence {
+    fn absent_presence(&self, topics: &[TopicMetadata]) -> Presence {
         let now = Timestamp::now();
-        let until = |time: Duration| {
-            let time = SignedDuration::try_from(time).unwrap_or(SignedDuration::MAX);
-            now.checked_add(time).unwrap_or(Timestamp::MAX)
+        let from_now = |duration: Duration| {
+            let duration = SignedDuration::try_from(duration).unwrap_or(SignedDuration::MAX);
+            now.checked_add(duration).unwrap_or(Timestamp::MAX)
         };
-        let mut said = Map::new();
-        said.insert("readAt".into(), json!(now));
+        let mut evidence = Map::new();
+        evidence.insert("readAt".into(), json!(now));
         // The residue that the target declares for its own copies also applies.
-        let mut last = self.residue.map_or(now, |residue| residue.expires_at(now));
-        let (mut expiring, mut behind) = (Vec::new(), 0);
+        let mut residue_until = self.residue.map_or(now, |residue| residue.expires_at(now));
+        let (mut expiring, mut out_of_sync) = (Vec::new(), 0);
         for (rule, topic) in self.rules.iter().zip(topics) {
-            let settings = &topic.settings;
-            behind = behind.max(topic.behind);
-            let known = if rule.only_expires() {
+            let config = &topic.config;
+            out_of_sync = out_of_sync.max(topic.out_of_sync_replicas);
+            let removal_bound = if rule.is_retention_only() {
                 expiring.push(topic.name.as_str());
-                settings.expires()
+                config.retention_bound()
             } else {
-                settings.cleaned()
+                config.compaction_bound()
             };
-            last = last.max(match known {
-                Some(time) => until(time),
+            residue_until = residue_until.max(match removal_bound {
+                Some(duration) => from_now(duration),
                 None => {
-                    let assumed = residue_or_default(self.residue, &mut said).expires_at(now);
-                    assumed.max(until(settings.cleaned_at_least()))
+                    let assumed = residue_or_default(self.residue, &mut evidence).expires_at(now);
+                    assumed.max(from_now(config.min_compaction_time()))
                 }
             });
         }
-        if self.rules.iter().any(|rule| !rule.only_expires()) {
-            let words = "Kafka can compact the log: every partition continues to receive writes and has no transaction left open";
-            said.insert("assumed".into(), json!(words));
+        if self.rules.iter().any(|rule| !rule.is_retention_only()) {
+            let assumption = "Kafka can compact the log: every partition continues to receive writes and has no transaction left open";
+            evidence.insert("assumed".into(), json!(assumption));
         }
         if !expiring.is_empty() {
-            said.insert("leftToRetention".into(), json!(expiring));
+            evidence.insert("leftToRetention".into(), json!(expiring));
         }
-        if behind > 0 {
+        if out_of_sync > 0 {
             // Out-of-sync replicas clean their logs only after they have caught up.
-            said.insert("replicasAwayOrBehind".into(), json!(behind));
-            last = last.max(residue_or_default(self.residue, &mut said).expires_at(now));
+            evidence.insert("replicasAwayOrBehind".into(), json!(out_of_sync));
+            residue_until = residue_until.max(residue_or_default(self.residue, &mut evidence).expires_at(now));
         }
         Presence::Absent {
-            evidence: Evidence(said),
-            residue_until: Some(last),
+            evidence: Evidence(evidence),
+            residue_until: Some(residue_until),
         }
     }
 }
 
 /// Produces tombstones for the keys that have a live record. If the scan exceeds `scan_timeout`,
 /// produces them for all keys in all partitions.
-async fn erase_from(
-    cluster: &mut Cluster,
-    topic: &Topic,
+async fn erase_from_topic(
+    client: &mut KafkaClient,
+    topic: &TopicMetadata,
     keys: HashSet<Bytes>,
-    within: Duration,
-) -> Result<Done, TargetError> {
-    let (lasts, ends) = look(cluster, topic, &keys, &[], Some(within)).await?;
-    let looked = lasts.is_some();
-    let buried = match lasts {
-        Some(lasts) => {
-            let mut living: BTreeMap<usize, BTreeSet<Bytes>> = BTreeMap::new();
-            let live = lasts.into_iter().filter(|(_, last)| last.live());
+    scan_timeout: Duration,
+) -> Result<TopicErasureResult, TargetError> {
+    let (key_states, end_offsets) = scan_keys(client, topic, &keys, &[], Some(scan_timeout)).await?;
+    let scanned = key_states.is_some();
+    let tombstones = match key_states {
+        Some(key_states) => {
+            let mut live_keys: BTreeMap<usize, BTreeSet<Bytes>> = BTreeMap::new();
+            let live = key_states.into_iter().filter(|(_, state)| state.is_live());
             for ((partition, key), _) in live {
-                living.entry(partition).or_default().insert(key);
+                live_keys.entry(partition).or_default().insert(key);
             }
-            living
+            live_keys
         }
         None => {
             let keys: BTreeSet<Bytes> = keys.into_iter().collect();
@@ -224,48 +224,48 @@ async fn erase_from(
             partitions.map(|p| (p, keys.clone())).collect()
         }
     };
-    let failed = cluster.bury(topic, &buried).await;
-    Ok(Done {
-        failed: failed.map_err(TargetError::mark_maybe_applied)?,
-        buried,
-        ends,
-        looked,
+    let errors = client.produce_tombstones(topic, &tombstones).await;
+    Ok(TopicErasureResult {
+        errors: errors.map_err(TargetError::mark_maybe_applied)?,
+        tombstones,
+        end_offsets,
+        scanned,
     })
 }
 
 /// Returns the offset at which the probe must start reading each partition: the lowest end offset
 /// in the erasure evidence of the batch. Returns an empty vector, meaning the beginning, if any
 /// data subject's evidence has no offsets.
-fn places(topic: &str, people: &[Person], erased: &[Evidence]) -> Vec<i64> {
-    let mut places: Option<Vec<i64>> = None;
-    for (number, person) in people.iter().enumerate() {
-        if person.is_err() {
+fn probe_start_offsets(topic: &str, batch: &[SubjectKeys], erasure_evidence: &[Evidence]) -> Vec<i64> {
+    let mut start_offsets: Option<Vec<i64>> = None;
+    for (index, subject_keys) in batch.iter().enumerate() {
+        if subject_keys.is_err() {
             continue;
         }
-        let ends = erased
-            .get(number)
-            .and_then(|e| e.0.get(AFTER)?.get(topic)?.as_array());
-        let ends: Option<Vec<i64>> = ends.and_then(|e| e.iter().map(Value::as_i64).collect());
-        let Some(ends) = ends else {
+        let end_offsets = erasure_evidence
+            .get(index)
+            .and_then(|e| e.0.get(END_OFFSETS_KEY)?.get(topic)?.as_array());
+        let end_offsets: Option<Vec<i64>> = end_offsets.and_then(|e| e.iter().map(Value::as_i64).collect());
+        let Some(end_offsets) = end_offsets else {
             return Vec::new();
         };
-        places = Some(match places {
-            None => ends,
-            Some(others) => others.iter().zip(&ends).map(|(a, b)| *a.min(b)).collect(),
+        start_offsets = Some(match start_offsets {
+            None => end_offsets,
+            Some(lowest) => lowest.iter().zip(&end_offsets).map(|(a, b)| *a.min(b)).collect(),
         });
     }
-    places.unwrap_or_default()
+    start_offsets.unwrap_or_default()
 }
 
 /// Returns a data subject's keys for one rule.
-fn own(person: &Person, rule: usize) -> Option<&BTreeSet<Bytes>> {
-    person.as_ref().ok()?.get(rule)
+fn rule_keys(subject_keys: &SubjectKeys, rule_index: usize) -> Option<&BTreeSet<Bytes>> {
+    subject_keys.as_ref().ok()?.get(rule_index)
 }
 
 /// Yields, for each of `keys` in each partition that has it, whether its latest record has a value.
-fn of<'l>(lasts: &'l Lasts, keys: &'l BTreeSet<Bytes>) -> impl Iterator<Item = bool> + 'l {
-    let own = lasts.iter().filter(|((_, key), _)| keys.contains(key));
-    own.map(|(_, last)| last.live())
+fn live_flags<'l>(key_states: &'l KeyStates, keys: &'l BTreeSet<Bytes>) -> impl Iterator<Item = bool> + 'l {
+    let matching = key_states.iter().filter(|((_, key), _)| keys.contains(key));
+    matching.map(|(_, state)| state.is_live())
 }
 
 #[cfg(test)]
@@ -273,14 +273,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_is_read_from_where_the_first_of_it_was_erased() {
-        let erased =
-            |ends: &[i64]| Evidence(Map::from_iter([(AFTER.to_owned(), json!({"a": ends}))]));
-        let people = [Ok(vec![]), Ok(vec![])];
-        let both = [erased(&[5, 9]), erased(&[7, 2])];
-        assert_eq!(places("a", &people, &both), [5, 2]);
-        assert!(places("b", &people, &both).is_empty());
-        assert!(places("a", &people, &both[..1]).is_empty());
-        assert!(places("a", &people, &[both[0].clone(), Evidence::default()]).is_empty());
+    fn probe_starts_at_lowest_end_offset_of_batch() {
+        let erasure_evidence =
+            |end_offsets: &[i64]| Evidence(Map::from_iter([(END_OFFSETS_KEY.to_owned(), json!({"a": end_offsets}))]));
+        let batch = [Ok(vec![]), Ok(vec![])];
+        let both = [erasure_evidence(&[5, 9]), erasure_evidence(&[7, 2])];
+        assert_eq!(probe_start_offsets("a", &batch, &both), [5, 2]);
+        assert!(probe_start_offsets("b", &batch, &both).is_empty());
+        assert!(probe_start_offsets("a", &batch, &both[..1]).is_empty());
+        assert!(probe_start_offsets("a", &batch, &[both[0].clone(), Evidence::default()]).is_empty());
     }
 }

@@ -7,15 +7,15 @@ use kafka_protocol::ResponseError;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Converts the error code in a response about `topic` to a result.
-pub fn checked(code: i16, topic: &str) -> Result<(), TargetError> {
+pub fn check_error_code(code: i16, topic: &str) -> Result<(), TargetError> {
     match ResponseError::try_from_code(code) {
         None => Ok(()),
-        Some(error) => Err(failure(error, topic)),
+        Some(error) => Err(map_response_error(error, topic)),
     }
 }
 
-fn failure(error: ResponseError, topic: &str) -> TargetError {
-    let (reason, words) = match error {
+fn map_response_error(error: ResponseError, topic: &str) -> TargetError {
+    let (reason, message) = match error {
         ResponseError::UnknownTopicOrPartition | ResponseError::InvalidTopicException => (
             FailureReason::Missing,
             format!(
@@ -35,10 +35,10 @@ fn failure(error: ResponseError, topic: &str) -> TargetError {
             ),
         ),
         ResponseError::NotEnoughReplicasAfterAppend | ResponseError::RequestTimedOut => {
-            let words = format!(
+            let message = format!(
                 "the replicas of Kafka topic {topic} did not acknowledge the write in time"
             );
-            return TargetError::new(FailureReason::Timeout, words).mark_maybe_applied();
+            return TargetError::new(FailureReason::Timeout, message).mark_maybe_applied();
         }
         ResponseError::KafkaStorageError | ResponseError::LogDirNotFound => (
             FailureReason::Unreachable,
@@ -88,7 +88,7 @@ fn failure(error: ResponseError, topic: &str) -> TargetError {
             format!("the Kafka broker rejected an operation on topic {topic} with error {other:?}"),
         ),
     };
-    TargetError::new(reason, words)
+    TargetError::new(reason, message)
 }
 
 #[cfg(test)]
@@ -96,12 +96,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_code_but_nought_is_success() {
-        assert_eq!(checked(0, "a"), Ok(()));
+    fn only_error_code_zero_is_success() {
+        assert_eq!(check_error_code(0, "a"), Ok(()));
         for code in (-1..0).chain(1..200) {
-            assert!(checked(code, "a").is_err(), "{code}");
+            assert!(check_error_code(code, "a").is_err(), "{code}");
         }
-        assert_eq!(checked(3, "a").unwrap_err().reason, FailureReason::Missing);
-        assert!(checked(20, "a").unwrap_err().maybe_applied);
+        assert_eq!(check_error_code(3, "a").unwrap_err().reason, FailureReason::Missing);
+        assert!(check_error_code(20, "a").unwrap_err().maybe_applied);
     }
 }

@@ -26,10 +26,10 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
-use self::cluster::{Cluster, Topic};
-use self::connection::Access;
-use self::login::Login;
-use self::topics::Rule;
+use self::cluster::{KafkaClient, TopicMetadata};
+use self::connection::SecurityConfig;
+use self::login::SaslCredentials;
+use self::topics::TopicRule;
 use domicile_api::rights_targets::{SaslMechanism, files};
 use domicile_erasure::connector::{
     SubjectResults, Connector, ConnectorLimits, Presence, Residue, Subject, declared_residue,
@@ -42,149 +42,149 @@ use domicile_ledger::workflow_file::{KafkaCluster, Target};
 use domicile_shared::postgres::tls_client_config;
 
 /// The connector for the topics of one Kafka cluster.
-pub struct Kafka {
+pub struct KafkaConnector {
     /// The directory with `ca.crt`, `username` and `password`, as far as the cluster requires them.
-    credentials: PathBuf,
+    credentials_dir: PathBuf,
     brokers: Vec<String>,
     tls: bool,
     mechanism: Option<SaslMechanism>,
-    rules: Vec<Rule>,
+    rules: Vec<TopicRule>,
     residue: Option<Residue>,
     limits: ConnectorLimits,
-    eraser: Mutex<Option<Cluster>>,
-    prober: Mutex<Option<Cluster>>,
+    erase_client: Mutex<Option<KafkaClient>>,
+    probe_client: Mutex<Option<KafkaClient>>,
 }
 
 /// A data subject's possible record keys for each rule, or the error that prevented building them.
-type Person = Result<Vec<BTreeSet<Bytes>>, TargetError>;
+type SubjectKeys = Result<Vec<BTreeSet<Bytes>>, TargetError>;
 
-impl Kafka {
+impl KafkaConnector {
     /// Creates the connector without connecting. Fails if a key template is invalid.
     pub fn new(
         target: &Target,
         cluster: &KafkaCluster,
-        credentials: &Path,
+        credentials_dir: &Path,
         limits: ConnectorLimits,
     ) -> anyhow::Result<Self> {
-        let rules = cluster.topics.iter().map(Rule::new);
+        let rules = cluster.topics.iter().map(TopicRule::new);
         Ok(Self {
-            credentials: credentials.join(&target.name),
+            credentials_dir: credentials_dir.join(&target.name),
             brokers: cluster.brokers.clone(),
             tls: cluster.tls,
             mechanism: cluster.mechanism,
             rules: rules.collect::<anyhow::Result<_>>()?,
             residue: declared_residue(target),
             limits,
-            eraser: Mutex::new(None),
-            prober: Mutex::new(None),
+            erase_client: Mutex::new(None),
+            probe_client: Mutex::new(None),
         })
     }
 
     /// Builds the TLS and SASL settings from the current credential files.
-    fn access(&self) -> Result<Access, TargetError> {
-        let read = |file| read_secret(&self.credentials, file);
+    fn security_config(&self) -> Result<SecurityConfig, TargetError> {
+        let read = |file| read_secret(&self.credentials_dir, file);
         let tls = if self.tls {
-            let authority = read(files::CA)?;
-            let config = tls_client_config(Some(authority.as_bytes()), None)
-                .map_err(|what| TargetError::new(FailureReason::Credentials, what))?;
+            let ca_cert = read(files::CA)?;
+            let config = tls_client_config(Some(ca_cert.as_bytes()), None)
+                .map_err(|message| TargetError::new(FailureReason::Credentials, message))?;
             Some(Arc::new(config))
         } else {
             None
         };
-        let login = match self.mechanism {
-            Some(mechanism) => Some(Login {
+        let sasl = match self.mechanism {
+            Some(mechanism) => Some(SaslCredentials {
                 mechanism,
                 username: read(files::USERNAME)?,
                 password: read(files::PASSWORD)?,
             }),
             None => None,
         };
-        Ok(Access { tls, login })
+        Ok(SecurityConfig { tls, sasl })
     }
 
     /// Takes the cached client out of `slot` if it still works, or else connects. The caller
     /// returns it with `release_client`.
-    async fn cluster(&self, slot: &Mutex<Option<Cluster>>) -> Result<Cluster, TargetError> {
-        let kept = slot.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if let Some(mut cluster) = kept.filter(Cluster::is_whole) {
-            match cluster.greet().await {
-                Ok(()) => return Ok(cluster),
+    async fn acquire_client(&self, slot: &Mutex<Option<KafkaClient>>) -> Result<KafkaClient, TargetError> {
+        let cached = slot.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(mut client) = cached.filter(KafkaClient::is_usable) {
+            match client.ping().await {
+                Ok(()) => return Ok(client),
                 // The broker may have restarted since the last use.
                 Err(e) if e.reason == FailureReason::Unreachable => {}
                 Err(e) => return Err(e),
             }
         }
-        Cluster::open(&self.brokers, self.access()?, self.limits).await
+        KafkaClient::connect(&self.brokers, self.security_config()?, self.limits).await
     }
 
     /// Acquires a client, fetches the metadata of every rule's topic, and checks that each topic
     /// supports its rule.
-    async fn open(&self, slot: &Mutex<Option<Cluster>>) -> Result<(Cluster, Vec<Topic>), TargetError> {
-        let mut cluster = self.cluster(slot).await?;
+    async fn connect_and_validate(&self, slot: &Mutex<Option<KafkaClient>>) -> Result<(KafkaClient, Vec<TopicMetadata>), TargetError> {
+        let mut client = self.acquire_client(slot).await?;
         let names: Vec<&str> = self.rules.iter().map(|rule| rule.topic.as_str()).collect();
-        let topics = cluster.topics(&names).await?;
+        let topics = client.describe_topics(&names).await?;
         for (rule, topic) in self.rules.iter().zip(&topics) {
-            fits(rule, topic)?;
+            validate_cleanup_policy(rule, topic)?;
         }
-        Ok((cluster, topics))
+        Ok((client, topics))
     }
 
-    fn people(&self, subjects: &[Subject<'_>]) -> Vec<Person> {
-        let of = |subject: &Subject<'_>| {
+    fn subject_keys(&self, subjects: &[Subject<'_>]) -> Vec<SubjectKeys> {
+        let keys_for = |subject: &Subject<'_>| {
             let rules = self.rules.iter();
-            rules.map(|rule| rule.of(subject.identifiers)).collect()
+            rules.map(|rule| rule.keys_for(subject.identifiers)).collect()
         };
-        subjects.iter().map(of).collect()
+        subjects.iter().map(keys_for).collect()
     }
 
     /// Applies the timeout for a whole operation.
-    async fn in_time<T>(
+    async fn with_timeout<T>(
         &self,
-        work: impl Future<Output = Result<T, TargetError>> + Send,
+        operation: impl Future<Output = Result<T, TargetError>> + Send,
     ) -> Result<T, TargetError> {
-        let limit = self.limits.operation;
-        let done = tokio::time::timeout(limit, Box::pin(work)).await;
-        done.unwrap_or_else(|_| {
-            let words = format!(
+        let timeout = self.limits.operation;
+        let result = tokio::time::timeout(timeout, Box::pin(operation)).await;
+        result.unwrap_or_else(|_| {
+            let message = format!(
                 "timed out after {}s reading the Kafka topics",
-                limit.as_secs()
+                timeout.as_secs()
             );
-            Err(TargetError::new(FailureReason::Timeout, words).mark_maybe_applied())
+            Err(TargetError::new(FailureReason::Timeout, message).mark_maybe_applied())
         })
     }
 }
 
 /// Caches a client for the next operation.
-fn keep(slot: &Mutex<Option<Cluster>>, cluster: Cluster) {
-    *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(cluster);
+fn release_client(slot: &Mutex<Option<KafkaClient>>, client: KafkaClient) {
+    *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(client);
 }
 
 /// Returns the keys of all data subjects in a batch for one rule.
-fn keys_of(people: &[Person], rule: usize) -> HashSet<Bytes> {
-    let keys = people.iter().flatten().filter_map(|keys| keys.get(rule));
+fn keys_for_rule(batch: &[SubjectKeys], rule_index: usize) -> HashSet<Bytes> {
+    let keys = batch.iter().flatten().filter_map(|keys| keys.get(rule_index));
     keys.flatten().cloned().collect()
 }
 
 /// Checks that the topic's cleanup policy supports the rule's erasure method.
-fn fits(rule: &Rule, topic: &Topic) -> Result<(), TargetError> {
-    let (name, settings) = (&topic.name, &topic.settings);
-    let words = if rule.only_expires() {
-        if settings.expires().is_some() {
+fn validate_cleanup_policy(rule: &TopicRule, topic: &TopicMetadata) -> Result<(), TargetError> {
+    let (name, config) = (&topic.name, &topic.config);
+    let message = if rule.is_retention_only() {
+        if config.retention_bound().is_some() {
             return Ok(());
         }
-        if settings.compacted {
-            let words = format!(
+        if config.compacted {
+            let message = format!(
                 "Kafka topic {name} is compacted (cleanup.policy), so its records can outlive retention.ms. Use erasedBy: Tombstone, \
                  or set cleanup.policy to delete only"
             );
-            return Err(TargetError::new(FailureReason::Refused, words));
+            return Err(TargetError::new(FailureReason::Refused, message));
         }
         format!(
             "Kafka topic {name} retains records indefinitely, so erasedBy: Retention would never remove them. Set \
              cleanup.policy=delete and a finite retention.ms, or enable compaction and use erasedBy: Tombstone"
         )
     } else {
-        if settings.compacted {
+        if config.compacted {
             return Ok(());
         }
         format!(
@@ -192,15 +192,15 @@ fn fits(rule: &Rule, topic: &Topic) -> Result<(), TargetError> {
              use erasedBy: Retention"
         )
     };
-    Err(TargetError::new(FailureReason::Refused, words))
+    Err(TargetError::new(FailureReason::Refused, message))
 }
 
-impl Connector for Kafka {
+impl Connector for KafkaConnector {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-        self.in_time(self.erase_all(subjects)).boxed()
+        self.with_timeout(self.erase_subjects(subjects)).boxed()
     }
 
     fn probe<'a>(
@@ -208,19 +208,19 @@ impl Connector for Kafka {
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
     ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
-        self.in_time(self.probe_all(subjects, erased)).boxed()
+        self.with_timeout(self.probe_subjects(subjects, erased)).boxed()
     }
 
     fn export<'a>(
         &'a self,
         subject: Subject<'a>,
-        to: &'a mut dyn ExportWriter,
+        writer: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
-        self.in_time(self.export_all(subject, to)).boxed()
+        self.with_timeout(self.export_subject(subject, writer)).boxed()
     }
 
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
-        self.in_time(self.look_at_rules()).boxed()
+        self.with_timeout(self.check_target()).boxed()
     }
 
     fn residue(&self) -> Option<Residue> {

@@ -16,10 +16,10 @@ use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Allowance for brokers to notice and finish pending cleanup, which they check for every few
 /// minutes.
-const CLEANING: i64 = 3_600_000;
+const CLEANUP_MARGIN_MS: i64 = 3_600_000;
 
 /// The configuration keys to request with DescribeConfigs.
-pub const NAMES: [&str; 6] = [
+pub const CONFIG_KEYS: [&str; 6] = [
     "cleanup.policy",
     "retention.ms",
     "segment.ms",
@@ -30,84 +30,84 @@ pub const NAMES: [&str; 6] = [
 
 /// The parts of a topic's configuration that affect erasure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Settings {
+pub struct TopicConfig {
     /// Whether `cleanup.policy` includes `compact`.
     pub compacted: bool,
     /// Whether an out-of-sync replica, which may lack the latest writes, can become the leader.
-    pub forgetful: bool,
+    pub unclean_leader_election: bool,
     /// `retention.ms`, or `None` if retention does not bound the lifetime of records.
-    retention: Option<i64>,
-    segment: i64,
+    retention_ms: Option<i64>,
+    segment_ms: i64,
     /// How long tombstones are retained, or `None` if indefinitely.
-    tombstones: Option<i64>,
+    delete_retention_ms: Option<i64>,
     /// The longest delay before compaction, or `None` if compaction depends only on the dirty
     /// ratio.
-    lag: Option<i64>,
+    max_compaction_lag_ms: Option<i64>,
 }
 
-impl Settings {
+impl TopicConfig {
     /// Parses the configuration entries of `topic`.
-    pub fn understand(settings: &BTreeMap<&str, &str>, topic: &str) -> Result<Self, TargetError> {
-        let time = |name: &str| -> Result<i64, TargetError> {
-            let value = settings.get(name).and_then(|value| value.parse().ok());
+    pub fn parse(entries: &BTreeMap<&str, &str>, topic: &str) -> Result<Self, TargetError> {
+        let millis = |name: &str| -> Result<i64, TargetError> {
+            let value = entries.get(name).and_then(|value| value.parse().ok());
             value.ok_or_else(|| {
-                let words =
+                let message =
                     format!("the Kafka broker did not return a valid {name} for topic {topic}");
-                TargetError::new(FailureReason::Protocol, words)
+                TargetError::new(FailureReason::Protocol, message)
             })
         };
-        let policy = settings.get("cleanup.policy").copied().unwrap_or_default();
-        let is = |name: &str| policy.split(',').any(|part| part.trim() == name);
-        let finite = |time: i64| (0..i64::MAX).contains(&time).then_some(time);
+        let policy = entries.get("cleanup.policy").copied().unwrap_or_default();
+        let has_policy = |name: &str| policy.split(',').any(|part| part.trim() == name);
+        let finite = |millis: i64| (0..i64::MAX).contains(&millis).then_some(millis);
         Ok(Self {
-            compacted: is("compact"),
-            forgetful: settings.get("unclean.leader.election.enable") == Some(&"true"),
-            retention: finite(time("retention.ms")?).filter(|_| is("delete") && !is("compact")),
-            segment: time("segment.ms")?,
-            tombstones: finite(time("delete.retention.ms")?),
+            compacted: has_policy("compact"),
+            unclean_leader_election: entries.get("unclean.leader.election.enable") == Some(&"true"),
+            retention_ms: finite(millis("retention.ms")?).filter(|_| has_policy("delete") && !has_policy("compact")),
+            segment_ms: millis("segment.ms")?,
+            delete_retention_ms: finite(millis("delete.retention.ms")?),
             // Brokers before Kafka 2.3 do not have this setting.
-            lag: time("max.compaction.lag.ms").ok().and_then(finite),
+            max_compaction_lag_ms: millis("max.compaction.lag.ms").ok().and_then(finite),
         })
     }
 
     /// Returns the longest time until retention alone removes an existing record, or `None` if
     /// there is no bound.
-    pub fn expires(&self) -> Option<Duration> {
-        let retention = self.retention?;
-        Some(sum(&[retention, self.segment, CLEANING]))
+    pub fn retention_bound(&self) -> Option<Duration> {
+        let retention = self.retention_ms?;
+        Some(sum_millis(&[retention, self.segment_ms, CLEANUP_MARGIN_MS]))
     }
 
     /// Returns the longest time until compaction removes a new tombstone and the records it
     /// supersedes, or `None` if there is no bound.
-    pub fn cleaned(&self) -> Option<Duration> {
-        let (lag, tombstones) = (self.lag?, self.tombstones?);
-        Some(sum(&[lag, lag, tombstones, CLEANING]))
+    pub fn compaction_bound(&self) -> Option<Duration> {
+        let (lag, delete_retention) = (self.max_compaction_lag_ms?, self.delete_retention_ms?);
+        Some(sum_millis(&[lag, lag, delete_retention, CLEANUP_MARGIN_MS]))
     }
 
     /// Returns whether tombstones, and thus the keys of erased data subjects, are retained
     /// indefinitely. Apache Kafka has no such setting, but compatible brokers do.
-    pub fn keeps_tombstones(&self) -> bool {
-        self.tombstones.is_none()
+    pub fn retains_tombstones_forever(&self) -> bool {
+        self.delete_retention_ms.is_none()
     }
 
     /// Returns the time without writes after which a partition counts as idle. Kafka does not
     /// compact idle partitions.
-    pub fn quiet_after(&self) -> Duration {
-        sum(&[self.lag.unwrap_or(self.segment), CLEANING])
+    pub fn idle_threshold(&self) -> Duration {
+        sum_millis(&[self.max_compaction_lag_ms.unwrap_or(self.segment_ms), CLEANUP_MARGIN_MS])
     }
 
     /// Returns a lower bound for the time that compaction takes, for use when `compaction_bound` is
     /// `None`.
-    pub fn cleaned_at_least(&self) -> Duration {
-        sum(&[self.segment, self.tombstones.unwrap_or(0), CLEANING])
+    pub fn min_compaction_time(&self) -> Duration {
+        sum_millis(&[self.segment_ms, self.delete_retention_ms.unwrap_or(0), CLEANUP_MARGIN_MS])
     }
 }
 
-fn sum(times: &[i64]) -> Duration {
-    let all = times
+fn sum_millis(times: &[i64]) -> Duration {
+    let total = times
         .iter()
-        .fold(0_i64, |all, time| all.saturating_add(*time));
-    Duration::from_millis(u64::try_from(all).unwrap_or(0))
+        .fold(0_i64, |total, time| total.saturating_add(*time));
+    Duration::from_millis(u64::try_from(total).unwrap_or(0))
 }
 
 #[cfg(test)]
@@ -116,45 +116,45 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3600);
 
-    fn of(changes: &[(&'static str, &'static str)]) -> Settings {
-        let mut all = BTreeMap::from([
+    fn config_with(overrides: &[(&'static str, &'static str)]) -> TopicConfig {
+        let mut entries = BTreeMap::from([
             ("cleanup.policy", "compact"),
             ("retention.ms", "604800000"),
             ("segment.ms", "604800000"),
             ("delete.retention.ms", "86400000"),
             ("max.compaction.lag.ms", "9223372036854775807"),
         ]);
-        all.extend(changes.iter().copied());
-        Settings::understand(&all, "a").unwrap()
+        entries.extend(overrides.iter().copied());
+        TopicConfig::parse(&entries, "a").unwrap()
     }
 
     #[test]
-    fn a_compacted_topic_says_when_it_is_cleaned_if_it_has_a_limit() {
-        let unlimited = of(&[]);
+    fn compaction_is_bounded_only_with_max_compaction_lag() {
+        let unlimited = config_with(&[]);
         assert!(unlimited.compacted);
-        assert_eq!((unlimited.cleaned(), unlimited.expires()), (None, None));
-        assert_eq!(unlimited.cleaned_at_least(), HOUR * (8 * 24 + 1));
-        let limited = of(&[("max.compaction.lag.ms", "86400000")]);
-        assert_eq!(limited.cleaned(), Some(HOUR * (3 * 24 + 1)));
+        assert_eq!((unlimited.compaction_bound(), unlimited.retention_bound()), (None, None));
+        assert_eq!(unlimited.min_compaction_time(), HOUR * (8 * 24 + 1));
+        let limited = config_with(&[("max.compaction.lag.ms", "86400000")]);
+        assert_eq!(limited.compaction_bound(), Some(HOUR * (3 * 24 + 1)));
         // Records can be merged into newer segments indefinitely.
-        let both = of(&[("cleanup.policy", "compact,delete")]);
-        assert_eq!((both.cleaned(), both.expires()), (None, None));
+        let both = config_with(&[("cleanup.policy", "compact,delete")]);
+        assert_eq!((both.compaction_bound(), both.retention_bound()), (None, None));
     }
 
     #[test]
-    fn tombstones_that_stay_are_told() {
-        let kept = of(&[
+    fn detects_indefinite_tombstone_retention() {
+        let config = config_with(&[
             ("delete.retention.ms", "-1"),
             ("max.compaction.lag.ms", "60000"),
         ]);
-        assert!(kept.keeps_tombstones() && kept.cleaned().is_none());
-        assert!(!of(&[("delete.retention.ms", "0")]).keeps_tombstones());
+        assert!(config.retains_tombstones_forever() && config.compaction_bound().is_none());
+        assert!(!config_with(&[("delete.retention.ms", "0")]).retains_tombstones_forever());
     }
 
     #[test]
-    fn records_expire_only_where_they_are_deleted_by_time() {
+    fn retention_is_bounded_only_with_finite_delete_policy() {
         let expires = |policy, retention| {
-            of(&[("cleanup.policy", policy), ("retention.ms", retention)]).expires()
+            config_with(&[("cleanup.policy", policy), ("retention.ms", retention)]).retention_bound()
         };
         assert_eq!(expires("delete", "0"), Some(HOUR * (7 * 24 + 1)));
         for (policy, retention) in [
@@ -166,7 +166,7 @@ mod tests {
         ] {
             assert_eq!(expires(policy, retention), None, "{policy} {retention}");
         }
-        let failure = Settings::understand(&BTreeMap::new(), "a").unwrap_err();
-        assert_eq!(failure.reason, FailureReason::Protocol);
+        let error = TopicConfig::parse(&BTreeMap::new(), "a").unwrap_err();
+        assert_eq!(error.reason, FailureReason::Protocol);
     }
 }

@@ -7,65 +7,65 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use crate::templates::{Guard, Template, fill, spellings};
+use crate::templates::{IdentifierGuard, Template, expand_templates, spellings};
 use domicile_api::rights_targets::Topic;
 use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::Identifiers;
 
 /// The rule that selects a data subject's records in one topic.
 #[derive(Clone, Debug)]
-pub struct Rule {
+pub struct TopicRule {
     pub topic: String,
     /// The template for a data subject's record keys. `None` if the topic is erased by retention
     /// and is not searched.
-    keys: Option<(Template, Guard)>,
+    key_template: Option<(Template, IdentifierGuard)>,
 }
 
-impl Rule {
+impl TopicRule {
     /// Parses a rule. Fails if its key template has no placeholder.
     pub fn new(topic: &Topic) -> anyhow::Result<Self> {
-        let keys = topic.key.as_deref().map(|key| {
-            let template = Template::exact(key)?;
+        let key_template = topic.key.as_deref().map(|key| {
+            let template = Template::parse_literal(key)?;
             // A key with a single placeholder is unambiguous.
-            let guard = if template.placeholders() > 1 {
-                Guard::of(std::slice::from_ref(&template))
+            let guard = if template.placeholder_count() > 1 {
+                IdentifierGuard::from_templates(std::slice::from_ref(&template))
             } else {
-                Guard::default()
+                IdentifierGuard::default()
             };
             anyhow::Ok((template, guard))
         });
         Ok(Self {
             topic: topic.name.clone(),
-            keys: keys.transpose()?,
+            key_template: key_template.transpose()?,
         })
     }
 
-    pub fn only_expires(&self) -> bool {
-        self.keys.is_none()
+    pub fn is_retention_only(&self) -> bool {
+        self.key_template.is_none()
     }
 
     /// Returns a data subject's possible record keys, one for each identifier variant.
     ///
     /// Fails if an identifier is missing or could match another data subject's records.
-    pub fn of(&self, person: &Identifiers) -> Result<BTreeSet<Bytes>, TargetError> {
-        let Some((template, guard)) = &self.keys else {
+    pub fn keys_for(&self, identifiers: &Identifiers) -> Result<BTreeSet<Bytes>, TargetError> {
+        let Some((template, guard)) = &self.key_template else {
             return Ok(BTreeSet::new());
         };
-        let quoted = template.text.contains("\"{").then(|| in_json(person));
-        let person = quoted.as_ref().unwrap_or(person);
-        let patterns = fill(std::slice::from_ref(template), guard, person)?;
-        let keys = patterns.iter().filter_map(|(_, pattern)| pattern.exact());
+        let escaped = template.text.contains("\"{").then(|| json_escape_identifiers(identifiers));
+        let identifiers = escaped.as_ref().unwrap_or(identifiers);
+        let patterns = expand_templates(std::slice::from_ref(template), guard, identifiers)?;
+        let keys = patterns.iter().filter_map(|(_, pattern)| pattern.exact_key());
         Ok(keys.map(Bytes::copy_from_slice).collect())
     }
 }
 
 /// Returns the identifiers as they appear inside a JSON string, with non-ASCII characters both
 /// literal and `\u`-escaped.
-fn in_json(person: &Identifiers) -> Identifiers {
-    let mut all = Identifiers::default();
-    for (name, value) in person.iter() {
-        for spelling in spellings(value) {
-            let quoted = serde_json::Value::from(spelling).to_string();
+fn json_escape_identifiers(identifiers: &Identifiers) -> Identifiers {
+    let mut escaped = Identifiers::default();
+    for (name, value) in identifiers.iter() {
+        for variant in spellings(value) {
+            let quoted = serde_json::Value::from(variant).to_string();
             let text = quoted.get(1..quoted.len() - 1).unwrap_or_default();
             let mut ascii = String::with_capacity(text.len());
             for character in text.chars() {
@@ -76,11 +76,11 @@ fn in_json(person: &Identifiers) -> Identifiers {
                     ascii.extend(units.iter().map(|unit| format!("\\u{unit:04x}")));
                 }
             }
-            all.add(name, text);
-            all.add(name, ascii);
+            escaped.add(name, text);
+            escaped.add(name, ascii);
         }
     }
-    all
+    escaped
 }
 
 #[cfg(test)]
@@ -89,36 +89,36 @@ mod tests {
     use domicile_api::rights_targets::TopicErasure;
     use domicile_ledger::failure::FailureReason;
 
-    fn keys(key: &str, values: &[(&str, &str)]) -> Result<Vec<Bytes>, FailureReason> {
-        let rule = Rule::new(&Topic {
+    fn keys_for_template(key: &str, values: &[(&str, &str)]) -> Result<Vec<Bytes>, FailureReason> {
+        let rule = TopicRule::new(&Topic {
             name: "a".into(),
             erased_by: TopicErasure::Tombstone,
             key: Some(key.into()),
         });
-        let keys = rule.unwrap().of(&values.iter().copied().collect());
+        let keys = rule.unwrap().keys_for(&values.iter().copied().collect());
         keys.map(|k| k.into_iter().collect()).map_err(|f| f.reason)
     }
 
     #[test]
-    fn a_key_has_the_identifier_as_it_is() {
+    fn keys_contain_identifiers_literally() {
         assert_eq!(
-            keys("c*[{id}]", &[("id", "1*:2")]),
+            keys_for_template("c*[{id}]", &[("id", "1*:2")]),
             Ok(vec![Bytes::from("c*[1*:2]")])
         );
-        let spaced = keys("{id}", &[("id", " 12")]);
+        let spaced = keys_for_template("{id}", &[("id", " 12")]);
         assert_eq!(spaced, Ok(vec![Bytes::from(" 12"), Bytes::from("12")]));
-        assert_eq!(keys("{id}", &[]), Err(FailureReason::Identifier));
+        assert_eq!(keys_for_template("{id}", &[]), Err(FailureReason::Identifier));
         // The key format that Debezium uses.
-        let json = keys("{{\"id\":{id}}}", &[("id", "12")]);
+        let json = keys_for_template("{{\"id\":{id}}}", &[("id", "12")]);
         assert_eq!(json, Ok(vec![Bytes::from("{\"id\":12}")]));
-        let quoted = keys("{{\"a\":\"{id}\"}}", &[("id", "a\"\u{eb}")]).unwrap();
+        let quoted = keys_for_template("{{\"a\":\"{id}\"}}", &[("id", "a\"\u{eb}")]).unwrap();
         for form in [r#"{"a":"a\"ë"}"#, r#"{"a":"a\"\u00eb"}"#] {
             assert!(quoted.contains(&Bytes::from(form)), "{quoted:?}");
         }
         let unquoted = Bytes::from("{\"a\":\"a\"\u{eb}\"}");
         assert!(!quoted.contains(&unquoted), "unescaped key belongs to another record");
         // Ambiguous: the key would also match a = "1" and b = "2:3".
-        let two = keys("{a}:{b}", &[("a", "1:2"), ("b", "3")]);
-        assert_eq!(two, Err(FailureReason::Identifier));
+        let ambiguous = keys_for_template("{a}:{b}", &[("a", "1:2"), ("b", "3")]);
+        assert_eq!(ambiguous, Err(FailureReason::Identifier));
     }
 }

@@ -7,40 +7,40 @@ use std::collections::BTreeMap;
 use futures::TryStreamExt as _;
 use mongodb::bson::{Document, doc};
 
-use super::server::{Server, asked};
+use super::server::{MongoClient, with_timeout};
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::connector::ConnectorLimits;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// The `listCollections` entries, by collection name.
-pub type Collections = BTreeMap<String, Document>;
+pub type CollectionInfos = BTreeMap<String, Document>;
 
-impl Server {
+impl MongoClient {
     /// Lists the collections that the rules name.
-    pub async fn collections(
+    pub async fn list_collections(
         &self,
         rules: &[CollectionErasure],
         limits: &ConnectorLimits,
-    ) -> Result<Collections, TargetError> {
+    ) -> Result<CollectionInfos, TargetError> {
         let names: Vec<&str> = rules.iter().map(|rule| rule.collection.as_str()).collect();
         let listed = async {
-            let named = doc! {"name": {"$in": names}};
-            let listed = self.database.list_collections().filter(named).await?;
+            let filter = doc! {"name": {"$in": names}};
+            let listed = self.database.list_collections().filter(filter).await?;
             listed.with_type::<Document>().try_collect::<Vec<_>>().await
         };
-        let listed = asked(limits.response, listed, "list the collections").await?;
+        let listed = with_timeout(limits.response, listed, "list the collections").await?;
         let by_name = listed
             .into_iter()
-            .filter_map(|one| Some((one.get_str("name").ok()?.to_owned(), one)));
+            .filter_map(|info| Some((info.get_str("name").ok()?.to_owned(), info)));
         Ok(by_name.collect())
     }
 }
 
 /// Fails if the rule's collection is missing or is a view, or if the rule matches on an encrypted
 /// field.
-pub fn usable(
+pub fn validate_collection(
     rule: &CollectionErasure,
-    collections: &Collections,
+    collections: &CollectionInfos,
     database: &str,
 ) -> Result<(), TargetError> {
     let name = &rule.collection;
@@ -53,13 +53,13 @@ pub fn usable(
             ),
         ));
     };
-    let refused = |words: String| Err(TargetError::new(FailureReason::Refused, words));
+    let refused = |message: String| Err(TargetError::new(FailureReason::Refused, message));
     let options = collection.get_document("options").ok();
     if collection.get_str("type").is_ok_and(|kind| kind == "view") {
-        let of = options.and_then(|o| o.get_str("viewOn").ok());
-        let of = of.unwrap_or("its source collection");
+        let source = options.and_then(|o| o.get_str("viewOn").ok());
+        let source = source.unwrap_or("its source collection");
         return refused(format!(
-            "{name} is a MongoDB view and cannot be erased from; use {of} in the rule instead"
+            "{name} is a MongoDB view and cannot be erased from; use {source} in the rule instead"
         ));
     }
     let encrypted = options.and_then(|o| {
@@ -86,39 +86,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn people_are_looked_for_where_they_can_be_found() {
+    fn rejects_missing_collections_views_and_encrypted_fields() {
         let rule = CollectionErasure {
             collection: "orders".into(),
             fields: [("id".into(), "id".into())].into(),
             ..CollectionErasure::default()
         };
-        let said = |collection: Option<Document>| {
+        let validate = |collection: Option<Document>| {
             let collections = collection
                 .map(|c| ("orders".into(), c))
                 .into_iter()
                 .collect();
-            usable(&rule, &collections, "shop").map_err(|f| (f.reason, f.detail))
+            validate_collection(&rule, &collections, "shop").map_err(|f| (f.reason, f.detail))
         };
         assert_eq!(
-            said(Some(doc! {"type": "collection", "options": {}})),
+            validate(Some(doc! {"type": "collection", "options": {}})),
             Ok(())
         );
         assert_eq!(
-            said(Some(doc! {"type": "timeseries", "options": {}})),
+            validate(Some(doc! {"type": "timeseries", "options": {}})),
             Ok(())
         );
-        let (reason, words) = said(None).unwrap_err();
+        let (reason, message) = validate(None).unwrap_err();
         assert!(
             reason == FailureReason::Missing
-                && words.contains("orders does not exist in MongoDB database shop")
+                && message.contains("orders does not exist in MongoDB database shop")
         );
         let view = doc! {"type": "view", "options": {"viewOn": "purchases"}};
-        assert!(said(Some(view)).unwrap_err().1.contains("purchases"));
+        assert!(validate(Some(view)).unwrap_err().1.contains("purchases"));
         let encrypted = doc! {"encryptedFields": {"fields": [{"path": "x"}, {"path": "id"}]}};
-        let (reason, words) = said(Some(doc! {"options": encrypted})).unwrap_err();
+        let (reason, message) = validate(Some(doc! {"options": encrypted})).unwrap_err();
         assert!(
-            reason == FailureReason::Refused && words.contains("encrypted"),
-            "{words}"
+            reason == FailureReason::Refused && message.contains("encrypted"),
+            "{message}"
         );
     }
 }

@@ -10,56 +10,56 @@ use std::collections::BTreeMap;
 
 use mongodb::bson::{Bson, Document, doc};
 
-use super::values::has;
-use crate::several::within;
+use super::values::matches_any;
+use crate::several::relative_path;
 
 /// Maximum number of segments in a `takeOut` path. Each segment doubles the number of shapes.
-pub const DEEPEST: usize = 4;
+pub const MAX_PATH_SEGMENTS: usize = 4;
 
 /// The accepted values of each field. Every field must hold one of its values.
-pub type Conditions = BTreeMap<String, Vec<Bson>>;
+pub type FieldConditions = BTreeMap<String, Vec<Bson>>;
 
 /// Each segment of the array's path, with whether the document has an array there.
-type Shape<'s> = [(&'s str, bool)];
+type PathShape<'s> = [(&'s str, bool)];
 
 /// Selects a data subject's elements in an array.
-pub struct Elements<'q> {
-    way: Vec<&'q str>,
+pub struct ElementSelector<'q> {
+    path: Vec<&'q str>,
     /// Conditions on an element, by field path relative to the element. The empty path denotes a
     /// scalar element.
-    theirs: BTreeMap<&'q str, &'q [Bson]>,
+    element_conditions: BTreeMap<&'q str, &'q [Bson]>,
     /// Conditions on fields outside of the array.
-    beside: BTreeMap<&'q str, &'q [Bson]>,
+    outer_conditions: BTreeMap<&'q str, &'q [Bson]>,
 }
 
-impl<'q> Elements<'q> {
+impl<'q> ElementSelector<'q> {
     /// Creates a selector for the array at `array_path`, by splitting `conditions` into those
     /// inside and outside of the array.
-    pub fn of(list: &'q str, all: impl Iterator<Item = (&'q String, &'q Vec<Bson>)>) -> Self {
-        let mut elements = Self {
-            way: list.split('.').collect(),
-            theirs: BTreeMap::new(),
-            beside: BTreeMap::new(),
+    pub fn new(array_path: &'q str, conditions: impl Iterator<Item = (&'q String, &'q Vec<Bson>)>) -> Self {
+        let mut selector = Self {
+            path: array_path.split('.').collect(),
+            element_conditions: BTreeMap::new(),
+            outer_conditions: BTreeMap::new(),
         };
-        for (field, values) in all {
-            match within(field, list) {
-                Some(own) => elements.theirs.insert(own, values),
-                None => elements.beside.insert(field, values),
+        for (field, values) in conditions {
+            match relative_path(field, array_path) {
+                Some(relative_path) => selector.element_conditions.insert(relative_path, values),
+                None => selector.outer_conditions.insert(field, values),
             };
         }
-        elements
+        selector
     }
 
     /// Returns whether several conditions must hold for the same element, which a plain document
     /// filter cannot express.
     #[must_use]
-    pub fn needs_one(&self) -> bool {
-        self.theirs.len() > 1
+    pub fn needs_elem_match(&self) -> bool {
+        self.element_conditions.len() > 1
     }
 
     fn shapes(&self) -> impl Iterator<Item = Vec<(&'q str, bool)>> + '_ {
-        (0..1_usize << self.way.len()).map(|shape| {
-            let names = self.way.iter().enumerate();
+        (0..1_usize << self.path.len()).map(|shape| {
+            let names = self.path.iter().enumerate();
             names
                 .map(|(n, name)| (*name, shape >> n & 1 == 0))
                 .collect()
@@ -69,31 +69,31 @@ impl<'q> Elements<'q> {
     /// Returns a filter for the documents that have a matching element.
     #[must_use]
     pub fn filter(&self) -> Document {
-        let shapes = self.shapes().map(|shape| self.found("", &shape));
-        let mut found = self.beside();
-        found.insert("$or", shapes.collect::<Vec<Document>>());
-        found
+        let shapes = self.shapes().map(|shape| self.shape_filter("", &shape));
+        let mut filter = self.outer_filter();
+        filter.insert("$or", shapes.collect::<Vec<Document>>());
+        filter
     }
 
     /// Returns the update statements that remove the matching elements, one for each shape.
     #[must_use]
     pub fn statements(&self) -> Vec<Document> {
-        self.shapes().map(|shape| self.statement(&shape)).collect()
+        self.shapes().map(|shape| self.update_statement(&shape)).collect()
     }
 
-    fn beside(&self) -> Document {
-        let beside = self.beside.iter();
-        beside
+    fn outer_filter(&self) -> Document {
+        let conditions = self.outer_conditions.iter();
+        conditions
             .map(|(field, values)| ((*field).to_owned(), one_of(values)))
             .collect()
     }
 
     /// Returns the condition on a single element.
-    fn element(&self) -> Document {
-        match self.theirs.get("") {
+    fn element_filter(&self) -> Document {
+        match self.element_conditions.get("") {
             Some(values) => doc! {"$in": values.to_vec()},
             None => self
-                .theirs
+                .element_conditions
                 .iter()
                 .map(|(field, values)| ((*field).to_owned(), one_of(values)))
                 .collect(),
@@ -102,60 +102,60 @@ impl<'q> Elements<'q> {
 
     /// Returns a filter for the object at `prefix`, which matches if `shape` leads from there to a
     /// matching element.
-    fn found(&self, object: &str, way: &Shape<'_>) -> Document {
-        let mut found = Document::new();
-        let mut at = object.to_owned();
-        let mut rest = way;
-        while let [(name, is_list), more @ ..] = rest {
-            at = joined(&at, name);
-            if *is_list {
-                let inner = if more.is_empty() {
-                    self.element()
+    fn shape_filter(&self, prefix: &str, shape: &PathShape<'_>) -> Document {
+        let mut filter = Document::new();
+        let mut path = prefix.to_owned();
+        let mut rest = shape;
+        while let [(name, is_array), tail @ ..] = rest {
+            path = join_path(&path, name);
+            if *is_array {
+                let inner = if tail.is_empty() {
+                    self.element_filter()
                 } else {
-                    self.found("", more)
+                    self.shape_filter("", tail)
                 };
-                found.insert(at, doc! {"$elemMatch": inner});
-                return found;
+                filter.insert(path, doc! {"$elemMatch": inner});
+                return filter;
             }
-            found.insert(at.clone(), doc! {"$not": {"$type": "array"}});
-            rest = more;
+            filter.insert(path.clone(), doc! {"$not": {"$type": "array"}});
+            rest = tail;
         }
-        for (field, values) in &self.theirs {
+        for (field, values) in &self.element_conditions {
             if field.is_empty() {
                 let single = doc! {"$not": {"$type": "array"}, "$in": values.to_vec()};
-                found.insert(at.clone(), single);
+                filter.insert(path.clone(), single);
             } else {
-                found.insert(joined(&at, field), one_of(values));
+                filter.insert(join_path(&path, field), one_of(values));
             }
         }
-        found
+        filter
     }
 
-    fn statement(&self, shape: &Shape<'_>) -> Document {
-        let (mut path, mut which) = (String::new(), Vec::new());
-        let (mut rest, mut is_list) = (shape, false);
-        while let [(name, list), more @ ..] = rest {
-            path = joined(&path, name);
-            is_list = *list;
-            if is_list && !more.is_empty() {
+    fn update_statement(&self, shape: &PathShape<'_>) -> Document {
+        let (mut path, mut array_filters) = (String::new(), Vec::new());
+        let (mut rest, mut is_array) = (shape, false);
+        while let [(name, segment_is_array), tail @ ..] = rest {
+            path = join_path(&path, name);
+            is_array = *segment_is_array;
+            if is_array && !tail.is_empty() {
                 // Descend only into matching elements. Others may lack the rest of the path, which
                 // would make the update fail.
-                let object = format!("e{}", which.len());
-                path = format!("{path}.$[{object}]");
-                which.push(self.found(&object, more));
+                let filter_name = format!("e{}", array_filters.len());
+                path = format!("{path}.$[{filter_name}]");
+                array_filters.push(self.shape_filter(&filter_name, tail));
             }
-            rest = more;
+            rest = tail;
         }
-        let update = if is_list {
-            doc! {"$pull": {path: self.element()}}
+        let update = if is_array {
+            doc! {"$pull": {path: self.element_filter()}}
         } else {
             doc! {"$unset": {path: ""}}
         };
-        let filter = doc! {"$and": [self.beside(), self.found("", shape)]};
+        let filter = doc! {"$and": [self.outer_filter(), self.shape_filter("", shape)]};
         let mut statement =
             doc! {"q": filter, "u": update, "multi": true, "collation": {"locale": "simple"}};
-        if !which.is_empty() {
-            statement.insert("arrayFilters", which);
+        if !array_filters.is_empty() {
+            statement.insert("arrayFilters", array_filters);
         }
         statement
     }
@@ -163,52 +163,52 @@ impl<'q> Elements<'q> {
     /// Reduces a document to its `_id` and the data subject's elements. Returns `None` if no
     /// element matches.
     #[must_use]
-    pub fn only_theirs(&self, mut document: Document) -> Option<Document> {
+    pub fn project(&self, mut document: Document) -> Option<Document> {
         let id = document.remove("_id").unwrap_or_default();
-        let Bson::Document(kept) = self.kept(document.into(), &self.way)? else {
+        let Bson::Document(retained) = self.retain_matching(document.into(), &self.path)? else {
             return None;
         };
-        let mut whole = doc! {"_id": id};
-        whole.extend(kept);
-        Some(whole)
+        let mut projected = doc! {"_id": id};
+        projected.extend(retained);
+        Some(projected)
     }
 
-    fn kept(&self, value: Bson, way: &[&str]) -> Option<Bson> {
-        match (value, way) {
-            (Bson::Array(all), way) => {
-                let kept = all.into_iter().filter_map(|one| match way {
-                    [] => self.is_theirs(&one).then_some(one),
-                    way => self.kept(one, way),
+    fn retain_matching(&self, value: Bson, path: &[&str]) -> Option<Bson> {
+        match (value, path) {
+            (Bson::Array(items), path) => {
+                let retained = items.into_iter().filter_map(|item| match path {
+                    [] => self.matches_element(&item).then_some(item),
+                    path => self.retain_matching(item, path),
                 });
-                let kept: Vec<Bson> = kept.collect();
-                (!kept.is_empty()).then_some(kept.into())
+                let retained: Vec<Bson> = retained.collect();
+                (!retained.is_empty()).then_some(retained.into())
             }
-            (one, []) => self.is_theirs(&one).then_some(one),
-            (Bson::Document(mut object), [name, more @ ..]) => {
-                let inner = self.kept(object.remove(name)?, more)?;
+            (item, []) => self.matches_element(&item).then_some(item),
+            (Bson::Document(mut object), [name, tail @ ..]) => {
+                let inner = self.retain_matching(object.remove(name)?, tail)?;
                 Some(doc! {*name: inner}.into())
             }
             _ => None,
         }
     }
 
-    fn is_theirs(&self, element: &Bson) -> bool {
-        let mut theirs = self.theirs.iter();
-        theirs.all(|(field, values)| has_at(element, field, values))
+    fn matches_element(&self, element: &Bson) -> bool {
+        let mut conditions = self.element_conditions.iter();
+        conditions.all(|(field, values)| matches_at_path(element, field, values))
     }
 }
 
 /// Returns whether the field at the dotted path `field` within `value` holds one of the
 /// `candidates`.
-fn has_at(value: &Bson, field: &str, wanted: &[Bson]) -> bool {
+fn matches_at_path(value: &Bson, field: &str, candidates: &[Bson]) -> bool {
     match value {
-        value if field.is_empty() => has(value, wanted),
-        Bson::Array(all) => all.iter().any(|one| has_at(one, field, wanted)),
+        value if field.is_empty() => matches_any(value, candidates),
+        Bson::Array(items) => items.iter().any(|item| matches_at_path(item, field, candidates)),
         Bson::Document(object) => {
-            let (name, more) = field.split_once('.').unwrap_or((field, ""));
+            let (name, tail) = field.split_once('.').unwrap_or((field, ""));
             object
                 .get(name)
-                .is_some_and(|value| has_at(value, more, wanted))
+                .is_some_and(|value| matches_at_path(value, tail, candidates))
         }
         _ => false,
     }
@@ -220,7 +220,7 @@ pub fn one_of(values: &[Bson]) -> Bson {
     doc! {"$in": values.to_vec()}.into()
 }
 
-fn joined(path: &str, name: &str) -> String {
+fn join_path(path: &str, name: &str) -> String {
     if path.is_empty() {
         name.to_owned()
     } else {
@@ -232,25 +232,25 @@ fn joined(path: &str, name: &str) -> String {
 mod tests {
     use super::*;
 
-    fn conditions(all: &[(&str, &str)]) -> Conditions {
-        let all = all.iter();
-        all.map(|(field, value)| ((*field).to_owned(), vec![(*value).into()]))
+    fn conditions(pairs: &[(&str, &str)]) -> FieldConditions {
+        let pairs = pairs.iter();
+        pairs.map(|(field, value)| ((*field).to_owned(), vec![(*value).into()]))
             .collect()
     }
 
     #[test]
-    fn a_person_is_taken_out_of_a_list_and_a_list_of_one() {
+    fn pulls_from_array_and_unsets_single_value() {
         let ada = conditions(&[("members.email", "ada"), ("town", "x")]);
-        let statements = Elements::of("members", ada.iter()).statements();
+        let statements = ElementSelector::new("members", ada.iter()).statements();
         let [list, single] = &statements[..] else {
             panic!("{statements:?}")
         };
         let ada = doc! {"email": {"$in": ["ada"]}};
         let town = doc! {"town": {"$in": ["x"]}};
-        let found = doc! {"members": {"$elemMatch": ada.clone()}};
+        let elem_match = doc! {"members": {"$elemMatch": ada.clone()}};
         assert_eq!(
             list.get_document("q").unwrap(),
-            &doc! {"$and": [town, found]}
+            &doc! {"$and": [town, elem_match]}
         );
         assert_eq!(
             list.get_document("u").unwrap(),
@@ -263,22 +263,22 @@ mod tests {
     }
 
     #[test]
-    fn lists_within_lists_are_gone_through_where_the_person_is() {
+    fn nested_arrays_use_array_filters() {
         let ada = conditions(&[("teams.members", "ada")]);
-        let statements = Elements::of("teams.members", ada.iter()).statements();
+        let statements = ElementSelector::new("teams.members", ada.iter()).statements();
         assert_eq!(statements.len(), 4);
         let first = &statements[0];
         let pull = doc! {"$pull": {"teams.$[e0].members": {"$in": ["ada"]}}};
         assert_eq!(first.get_document("u").unwrap(), &pull);
-        let which = doc! {"e0.members": {"$elemMatch": {"$in": ["ada"]}}};
+        let array_filters = doc! {"e0.members": {"$elemMatch": {"$in": ["ada"]}}};
         assert_eq!(
             first.get_array("arrayFilters").unwrap(),
-            &vec![Bson::from(which)]
+            &vec![Bson::from(array_filters)]
         );
     }
 
     #[test]
-    fn a_copy_has_nobody_else() {
+    fn projection_excludes_other_subjects() {
         let document = doc! {
             "_id": 7, "address": "Elm Street 1",
             "teams": [
@@ -288,18 +288,18 @@ mod tests {
             ],
         };
         let ada = conditions(&[("teams.members.email", "ada")]);
-        let elements = Elements::of("teams.members", ada.iter());
+        let selector = ElementSelector::new("teams.members", ada.iter());
         let teams = [
             doc! {"members": [{"email": ["x", "ada"], "phone": 1}]},
             doc! {"members": {"email": "ada"}},
         ];
         assert_eq!(
-            elements.only_theirs(document.clone()),
+            selector.project(document.clone()),
             Some(doc! {"_id": 7, "teams": teams})
         );
         let eve = conditions(&[("teams.members.email", "eve")]);
         assert_eq!(
-            Elements::of("teams.members", eve.iter()).only_theirs(document),
+            ElementSelector::new("teams.members", eve.iter()).project(document),
             None
         );
     }

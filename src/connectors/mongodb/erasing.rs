@@ -6,61 +6,61 @@
 
 use mongodb::bson::{self, Document, doc};
 
-use super::fault::{of_code, of_concern};
-use super::queries::{Query, statements};
-use super::server::{Server, asked};
+use super::fault::{map_error_code, check_write_concern};
+use super::queries::{SubjectQuery, erase_statements};
+use super::server::{MongoClient, with_timeout};
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::connector::ConnectorLimits;
 use domicile_ledger::failure::TargetError;
 
 /// The number of documents that a server is expected to erase within one response timeout. Larger
 /// writes get more time.
-const AT_ONCE: u64 = 10_000;
+const DOCUMENTS_PER_TIMEOUT: u64 = 10_000;
 
 /// The result of a delete or update command.
-pub struct Cleared {
+pub struct WriteResult {
     /// The number of documents that the command matched.
     pub documents: u64,
     /// The command's position in the oplog.
-    pub written: Option<bson::Timestamp>,
+    pub operation_time: Option<bson::Timestamp>,
     /// The errors of failed statements, each with the index of its data subject.
-    pub failed: Vec<(usize, TargetError)>,
+    pub errors: Vec<(usize, TargetError)>,
 }
 
-impl Server {
+impl MongoClient {
     /// Applies a rule to a batch of data subjects, who are expected to have about `expected`
     /// documents in total.
-    pub async fn clear_all(
+    pub async fn erase_batch(
         &self,
         rule: &CollectionErasure,
-        people: &[&Query],
+        queries: &[&SubjectQuery],
         expected: u64,
         limits: &ConnectorLimits,
-    ) -> Result<Cleared, TargetError> {
-        let all = vec![statements(rule, people)];
-        let all = self.clear(rule, all, expected, limits).await?;
-        if all.failed.is_empty() {
-            return Ok(all);
+    ) -> Result<WriteResult, TargetError> {
+        let combined = vec![erase_statements(rule, queries)];
+        let combined = self.execute_writes(rule, combined, expected, limits).await?;
+        if combined.errors.is_empty() {
+            return Ok(combined);
         }
-        let each = people.iter().map(|query| statements(rule, &[query]));
-        let each = self.clear(rule, each.collect(), expected, limits).await?;
-        let documents = all.documents + each.documents;
-        Ok(Cleared { documents, ..each })
+        let per_subject = queries.iter().map(|query| erase_statements(rule, &[query]));
+        let per_subject = self.execute_writes(rule, per_subject.collect(), expected, limits).await?;
+        let documents = combined.documents + per_subject.documents;
+        Ok(WriteResult { documents, ..per_subject })
     }
 
     /// Runs a rule's statements, grouped by data subject, as one unordered command. The timeout
     /// grows with the `expected` number of documents.
-    pub async fn clear(
+    pub async fn execute_writes(
         &self,
         rule: &CollectionErasure,
-        people: Vec<Vec<Document>>,
+        statements_by_subject: Vec<Vec<Document>>,
         expected: u64,
         limits: &ConnectorLimits,
-    ) -> Result<Cleared, TargetError> {
+    ) -> Result<WriteResult, TargetError> {
         let name = &rule.collection;
-        let (command, list, doing) = if let Some(list) = &rule.take_out {
-            let doing = format!("remove elements from array {list} in collection {name}");
-            ("update", "updates", doing)
+        let (command, list, action) = if let Some(list) = &rule.take_out {
+            let action = format!("remove elements from array {list} in collection {name}");
+            ("update", "updates", action)
         } else if rule.clear_fields.is_empty() {
             (
                 "delete",
@@ -74,55 +74,55 @@ impl Server {
                 format!("clear fields in collection {name}"),
             )
         };
-        let times = u32::try_from(expected / AT_ONCE)
+        let multiplier = u32::try_from(expected / DOCUMENTS_PER_TIMEOUT)
             .unwrap_or(u32::MAX)
             .saturating_add(1);
-        let limit = limits.response.saturating_mul(times).min(limits.operation);
+        let timeout = limits.response.saturating_mul(multiplier).min(limits.operation);
         // The server's two timeouts, for the write and then for its replication, both expire before
         // the client's.
-        let half = i64::try_from(limit.as_millis() * 2 / 5).unwrap_or(i64::MAX);
+        let server_timeout_ms = i64::try_from(timeout.as_millis() * 2 / 5).unwrap_or(i64::MAX);
         // The index of the data subject that each statement belongs to.
-        let whose = people.iter().enumerate();
-        let whose = whose.flat_map(|(place, theirs)| theirs.iter().map(move |_| place));
-        let whose: Vec<usize> = whose.collect();
-        let statements: Vec<Document> = people.into_iter().flatten().collect();
+        let owners = statements_by_subject.iter().enumerate();
+        let owners = owners.flat_map(|(subject_index, subject_statements)| subject_statements.iter().map(move |_| subject_index));
+        let owners: Vec<usize> = owners.collect();
+        let statements: Vec<Document> = statements_by_subject.into_iter().flatten().collect();
         let command = doc! {
             command: name,
             list: statements,
             "ordered": false,
-            "maxTimeMS": half,
-            "writeConcern": {"w": "majority", "j": true, "wtimeout": half},
+            "maxTimeMS": server_timeout_ms,
+            "writeConcern": {"w": "majority", "j": true, "wtimeout": server_timeout_ms},
         };
-        let answer = asked(
-            limit,
+        let response = with_timeout(
+            timeout,
             self.database.run_command(command).into_future(),
-            &doing,
+            &action,
         )
         .await?;
-        of_concern(&answer, &doing)?;
-        Ok(understand(&answer, &whose, &doing))
+        check_write_concern(&response, &action)?;
+        Ok(parse_write_result(&response, &owners, &action))
     }
 }
 
-fn understand(answer: &Document, whose: &[usize], doing: &str) -> Cleared {
-    let number = |of: &Document, name| {
-        let n = of
+fn parse_write_result(response: &Document, owners: &[usize], action: &str) -> WriteResult {
+    let get_integer = |document: &Document, name| {
+        let n = document
             .get(name)
             .and_then(|n| n.as_i32().map(i64::from).or(n.as_i64()));
         n.unwrap_or(0)
     };
-    let errors = answer.get_array("writeErrors").ok().into_iter().flatten();
+    let errors = response.get_array("writeErrors").ok().into_iter().flatten();
     let errors = errors.filter_map(|error| error.as_document());
     let failed = errors.map(|error| {
-        let statement = usize::try_from(number(error, "index")).unwrap_or(0);
-        let place = whose.get(statement).copied().unwrap_or(0);
-        let code = i32::try_from(number(error, "code")).unwrap_or(0);
-        (place, of_code(code, doing).mark_maybe_applied())
+        let statement = usize::try_from(get_integer(error, "index")).unwrap_or(0);
+        let subject_index = owners.get(statement).copied().unwrap_or(0);
+        let code = i32::try_from(get_integer(error, "code")).unwrap_or(0);
+        (subject_index, map_error_code(code, action).mark_maybe_applied())
     });
-    Cleared {
-        documents: u64::try_from(number(answer, "n")).unwrap_or(0),
-        written: answer.get_timestamp("operationTime").ok(),
-        failed: failed.collect(),
+    WriteResult {
+        documents: u64::try_from(get_integer(response, "n")).unwrap_or(0),
+        operation_time: response.get_timestamp("operationTime").ok(),
+        errors: failed.collect(),
     }
 }
 
@@ -132,14 +132,14 @@ mod tests {
     use domicile_ledger::failure::FailureReason;
 
     #[test]
-    fn each_statement_fails_by_itself() {
+    fn write_error_is_attributed_to_its_subject() {
         let errors = [doc! {"index": 3, "code": 121, "errmsg": "ada@example.org"}];
-        let answer = doc! {"n": 7, "writeErrors": errors};
-        let cleared = understand(&answer, &[0, 0, 1, 1], "x");
-        assert_eq!(cleared.documents, 7);
-        let [(1, failure)] = &cleared.failed[..] else {
-            panic!("{:?}", cleared.failed)
+        let response = doc! {"n": 7, "writeErrors": errors};
+        let result = parse_write_result(&response, &[0, 0, 1, 1], "x");
+        assert_eq!(result.documents, 7);
+        let [(1, error)] = &result.errors[..] else {
+            panic!("{:?}", result.errors)
         };
-        assert!(failure.reason == FailureReason::Refused && !failure.detail.contains("ada"));
+        assert!(error.reason == FailureReason::Refused && !error.detail.contains("ada"));
     }
 }

@@ -3,32 +3,32 @@
 use mongodb::bson::{Document, doc};
 use mongodb::options::ReadConcern;
 
-use super::fault::failure;
-use super::json::record;
-use super::queries::Query;
-use super::reading::exactly;
-use super::server::{Server, asked};
+use super::fault::map_driver_error;
+use super::json::to_export_record;
+use super::queries::SubjectQuery;
+use super::reading::simple_collation;
+use super::server::{MongoClient, with_timeout};
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::connector::ConnectorLimits;
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::plain::CHUNK_SIZE;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
-impl Server {
+impl MongoClient {
     /// Exports a data subject's documents, and returns the number exported by each rule. `queries`
     /// has one entry per rule.
     pub async fn export(
         &self,
         rules: &[CollectionErasure],
-        queries: &[Query],
-        to: &mut dyn ExportWriter,
+        queries: &[SubjectQuery],
+        writer: &mut dyn ExportWriter,
         limits: &ConnectorLimits,
     ) -> Result<Vec<u64>, TargetError> {
         let mut counts: Vec<u64> = Vec::with_capacity(rules.len());
-        for (number, (rule, query)) in rules.iter().zip(queries).enumerate() {
+        for (rule_index, (rule, query)) in rules.iter().zip(queries).enumerate() {
             // Skip documents that an earlier rule exported from the same collection, unless that
             // rule exported only array elements.
-            let earlier = rules.iter().zip(queries).take(number);
+            let earlier = rules.iter().zip(queries).take(rule_index);
             let earlier = earlier.filter(|(other, _)| {
                 other.collection == rule.collection && other.take_out.is_none()
             });
@@ -39,48 +39,48 @@ impl Server {
             }
             let exported = counts.iter().sum();
             counts.push(
-                self.hand_on(rule, query, doc! {"$and": filter}, exported, to, limits)
+                self.export_rule(rule, query, doc! {"$and": filter}, exported, writer, limits)
                     .await?,
             );
         }
         Ok(counts)
     }
 
-    async fn hand_on(
+    async fn export_rule(
         &self,
         rule: &CollectionErasure,
-        query: &Query,
+        query: &SubjectQuery,
         filter: Document,
         exported: u64,
-        to: &mut dyn ExportWriter,
+        writer: &mut dyn ExportWriter,
         limits: &ConnectorLimits,
     ) -> Result<u64, TargetError> {
-        let doing = format!("read collection {}", rule.collection);
+        let action = format!("read collection {}", rule.collection);
         let collection = self.database.collection::<Document>(&rule.collection);
-        let found = collection
+        let cursor = collection
             .find(filter)
-            .collation(exactly())
+            .collation(simple_collation())
             .read_concern(ReadConcern::majority())
             .into_future();
-        let mut found = asked(limits.response, found, &doing).await?;
+        let mut cursor = with_timeout(limits.response, cursor, &action).await?;
         let mut count = 0;
-        while asked(limits.response, found.advance(), &doing).await? {
-            let document = found.deserialize_current();
-            let mut document = document.map_err(|e| failure(&e, &doing))?;
-            if let Some(elements) = query.elements() {
+        while with_timeout(limits.response, cursor.advance(), &action).await? {
+            let document = cursor.deserialize_current();
+            let mut document = document.map_err(|e| map_driver_error(&e, &action))?;
+            if let Some(selector) = query.element_selector() {
                 // The rest of the document belongs to other data subjects, or is shared.
-                let theirs = elements.only_theirs(document);
-                document = theirs.ok_or_else(|| unseen(rule))?;
+                let projected = selector.project(document);
+                document = projected.ok_or_else(|| unmatched_elements_error(rule))?;
             }
-            let (record, files) = record(&rule.collection, exported + count + 1, document);
+            let (record, files) = to_export_record(&rule.collection, exported + count + 1, document);
             for file in files {
                 let field: Vec<&str> = file.field.iter().map(String::as_str).collect();
-                to.start_value_file(&rule.collection, &field, &file.name).await?;
-                for piece in file.bytes.chunks(CHUNK_SIZE) {
-                    to.write_bytes(piece).await?;
+                writer.start_value_file(&rule.collection, &field, &file.name).await?;
+                for chunk in file.bytes.chunks(CHUNK_SIZE) {
+                    writer.write_bytes(chunk).await?;
                 }
             }
-            to.write_record(&rule.collection, &record).await?;
+            writer.write_record(&rule.collection, &record).await?;
             count += 1;
         }
         Ok(count)
@@ -89,12 +89,12 @@ impl Server {
 
 /// Returns the error for a document that the server matched, but in which the connector finds no
 /// matching element.
-fn unseen(rule: &CollectionErasure) -> TargetError {
-    let list = rule.take_out.as_deref().unwrap_or_default();
-    let words = format!(
-        "failed to export a document of collection {}: the data subject's elements in the array {list} cannot be distinguished from \
+fn unmatched_elements_error(rule: &CollectionErasure) -> TargetError {
+    let array_path = rule.take_out.as_deref().unwrap_or_default();
+    let message = format!(
+        "failed to export a document of collection {}: the data subject's elements in the array {array_path} cannot be distinguished from \
          those of other data subjects; export the document manually",
         rule.collection
     );
-    TargetError::new(FailureReason::Refused, words)
+    TargetError::new(FailureReason::Refused, message)
 }

@@ -21,21 +21,21 @@ pub struct ValueFile {
     pub bytes: Vec<u8>,
 }
 
-type Files = Vec<ValueFile>;
+type ValueFiles = Vec<ValueFile>;
 
 /// Converts the document with this number in the export. Files are named after the number, because `_id` may be withheld.
 #[must_use]
-pub fn record(collection: &str, number: u64, document: Document) -> (Value, Files) {
-    let mut files = Files::new();
-    let record = fields(document, &format!("{collection}/{number}"), &mut files);
+pub fn to_export_record(collection: &str, number: u64, document: Document) -> (Value, ValueFiles) {
+    let mut files = ValueFiles::new();
+    let record = document_to_json(document, &format!("{collection}/{number}"), &mut files);
     (record, files)
 }
 
-fn fields(document: Document, at: &str, files: &mut Files) -> Value {
+fn document_to_json(document: Document, path: &str, files: &mut ValueFiles) -> Value {
     let fields = document.into_iter().map(|(name, value)| {
-        let before = files.len();
-        let value = of(value, &format!("{at}/{name}"), files);
-        for file in files.iter_mut().skip(before) {
+        let first_new_file = files.len();
+        let value = value_to_json(value, &format!("{path}/{name}"), files);
+        for file in files.iter_mut().skip(first_new_file) {
             file.field.insert(0, name.clone());
         }
         (name, value)
@@ -43,16 +43,16 @@ fn fields(document: Document, at: &str, files: &mut Files) -> Value {
     Value::Object(fields.collect())
 }
 
-fn of(value: Bson, at: &str, files: &mut Files) -> Value {
+fn value_to_json(value: Bson, path: &str, files: &mut ValueFiles) -> Value {
     match value {
-        Bson::Document(document) => fields(document, at, files),
-        Bson::Array(all) => {
-            let all = all.into_iter().enumerate();
-            all.map(|(n, value)| of(value, &format!("{at}/{n}"), files))
+        Bson::Document(document) => document_to_json(document, path, files),
+        Bson::Array(items) => {
+            let items = items.into_iter().enumerate();
+            items.map(|(n, value)| value_to_json(value, &format!("{path}/{n}"), files))
                 .collect()
         }
         Bson::Null | Bson::Undefined => Value::Null,
-        Bson::Boolean(yes) => yes.into(),
+        Bson::Boolean(boolean) => boolean.into(),
         Bson::Int32(number) => number.into(),
         Bson::Int64(number) => number.into(),
         // JSON cannot represent infinity or NaN.
@@ -61,37 +61,37 @@ fn of(value: Bson, at: &str, files: &mut Files) -> Value {
             let text = number.to_string();
             parse_json_lossless(&text).unwrap_or_else(|| text.into())
         }
-        Bson::String(text) if text.len() > CHUNK_SIZE => apart(text.into_bytes(), at, files),
+        Bson::String(text) if text.len() > CHUNK_SIZE => move_to_file(text.into_bytes(), path, files),
         Bson::String(text) | Bson::Symbol(text) | Bson::JavaScriptCode(text) => text.into(),
         Bson::DateTime(time) => match time.try_to_rfc3339_string() {
             Ok(text) => text.into(),
             Err(_) => json!({"millisecondsSince1970": time.timestamp_millis()}),
         },
         Bson::ObjectId(id) => id.to_hex().into(),
-        Bson::Binary(binary) => bytes(binary, at, files),
+        Bson::Binary(binary) => binary_to_json(binary, path, files),
         other => other.to_string().into(),
     }
 }
 
-fn bytes(binary: Binary, at: &str, files: &mut Files) -> Value {
+fn binary_to_json(binary: Binary, path: &str, files: &mut ValueFiles) -> Value {
     if binary.subtype == BinarySubtype::Uuid
         && let Ok(uuid) = binary.to_uuid()
     {
         return uuid.to_string().into();
     }
     if binary.bytes.len() > CHUNK_SIZE {
-        return apart(binary.bytes, at, files);
+        return move_to_file(binary.bytes, path, files);
     }
     json!({"base64": BASE64_STANDARD.encode(&binary.bytes)})
 }
 
-fn apart(bytes: Vec<u8>, at: &str, files: &mut Files) -> Value {
+fn move_to_file(bytes: Vec<u8>, path: &str, files: &mut ValueFiles) -> Value {
     files.push(ValueFile {
-        name: at.to_owned(),
+        name: path.to_owned(),
         field: Vec::new(),
         bytes,
     });
-    file_reference(at)
+    file_reference(path)
 }
 
 #[cfg(test)]
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_document_is_readable() {
+    fn converts_bson_types_to_readable_json() {
         let id = ObjectId::parse_str("507f1f77bcf86cd799439011").unwrap();
         let uuid = "550e8400-e29b-41d4-a716-446655440000";
         let document = doc! {
@@ -117,15 +117,15 @@ mod tests {
             "_id": "507f1f77bcf86cd799439011", "uuid": uuid, "at": "1970-01-01T00:00:00Z", "n": 7, "price": 1.5,
             "none": null, "tags": ["a", true], "photo": {"base64": "YWJj"}, "lost": "NaN", "exact": 12.5,
         });
-        assert_eq!(record("orders", 1, document), (expected, Vec::new()));
+        assert_eq!(to_export_record("orders", 1, document), (expected, Vec::new()));
     }
 
     #[test]
-    fn what_is_long_is_a_file() {
+    fn exports_long_values_as_files() {
         let (photo, story) = (vec![7; CHUNK_SIZE + 1], "é".repeat(CHUNK_SIZE));
         let pages = [doc! {"story": &story}];
         let document = doc! {"_id": "a", "photo": binary(photo.clone()), "pages": pages};
-        let (value, files) = record("people", 7, document);
+        let (value, files) = to_export_record("people", 7, document);
         let expected = json!({
             "_id": "a", "photo": {"file": "people/7/photo"}, "pages": [{"story": {"file": "people/7/pages/0/story"}}],
         });

@@ -5,8 +5,8 @@
 
 use mongodb::bson::{Bson, Document, doc};
 
-use super::elements::{Conditions, Elements, one_of};
-use super::values::{has, values};
+use super::elements::{FieldConditions, ElementSelector, one_of};
+use super::values::{matches_any, candidate_values};
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::needs::optional_values;
 use domicile_ledger::failure::TargetError;
@@ -14,53 +14,53 @@ use domicile_ledger::model::Identifiers;
 
 /// The conditions by which one rule selects one data subject's documents.
 #[derive(Clone)]
-pub struct Query {
+pub struct SubjectQuery {
     /// The values that the rule's `where` fields may hold for the data subject.
-    person: Conditions,
+    subject_conditions: FieldConditions,
     /// The rule's `only` filter, which selects a document type.
-    only: Conditions,
+    only: FieldConditions,
     /// The path of the array from which the data subject's elements are removed.
     take_out: Option<String>,
 }
 
-impl Query {
+impl SubjectQuery {
     /// Builds the query for a data subject. It matches nothing if the request lacks one of the
     /// rule's identifiers.
     ///
     /// Fails if an identifier is empty.
-    pub fn of(rule: &CollectionErasure, person: &Identifiers) -> Result<Self, TargetError> {
-        let mut fields = Conditions::new();
+    pub fn new(rule: &CollectionErasure, identifiers: &Identifiers) -> Result<Self, TargetError> {
+        let mut fields = FieldConditions::new();
         for (field, identifier) in &rule.fields {
-            let all = optional_values(person, identifier)?.iter();
-            fields.insert(field.clone(), all.flat_map(|value| values(value)).collect());
+            let identifier_values = optional_values(identifiers, identifier)?.iter();
+            fields.insert(field.clone(), identifier_values.flat_map(|value| candidate_values(value)).collect());
         }
-        Ok(Self::with(rule, fields))
+        Ok(Self::from_conditions(rule, fields))
     }
 
     /// Builds a query from explicit values for the rule's `where` fields.
-    pub fn with(rule: &CollectionErasure, person: Conditions) -> Self {
+    pub fn from_conditions(rule: &CollectionErasure, subject_conditions: FieldConditions) -> Self {
         let only = rule.only.iter();
         Self {
-            person,
-            only: only.map(|(f, value)| (f.clone(), kind(value))).collect(),
+            subject_conditions,
+            only: only.map(|(f, value)| (f.clone(), only_filter_values(value))).collect(),
             take_out: rule.take_out.clone(),
         }
     }
 
     /// Returns the selector for the data subject's array elements, if the rule sets `takeOut`.
     #[must_use]
-    pub fn elements(&self) -> Option<Elements<'_>> {
-        let all = self.person.iter().chain(&self.only);
-        Some(Elements::of(self.take_out.as_deref()?, all))
+    pub fn element_selector(&self) -> Option<ElementSelector<'_>> {
+        let conditions = self.subject_conditions.iter().chain(&self.only);
+        Some(ElementSelector::new(self.take_out.as_deref()?, conditions))
     }
 
     /// Returns the filter for the data subject's documents.
     #[must_use]
     pub fn filter(&self) -> Document {
-        if let Some(elements) = self.elements().filter(Elements::needs_one) {
-            return elements.filter();
+        if let Some(selector) = self.element_selector().filter(ElementSelector::needs_elem_match) {
+            return selector.filter();
         }
-        let fields = self.person.iter().chain(&self.only);
+        let fields = self.subject_conditions.iter().chain(&self.only);
         fields
             .map(|(field, values)| (field.clone(), one_of(values)))
             .collect()
@@ -69,77 +69,77 @@ impl Query {
     /// Returns whether the values of the `where` fields suffice to attribute a document to a data
     /// subject.
     #[must_use]
-    pub fn is_told_by_fields(&self) -> bool {
-        !self.elements().is_some_and(|elements| elements.needs_one())
+    pub fn is_attributable_by_fields(&self) -> bool {
+        !self.element_selector().is_some_and(|selector| selector.needs_elem_match())
     }
 
     /// Returns whether these values of the `where` fields, in the order of [`group_by_fields`],
     /// belong to the data subject.
     #[must_use]
-    pub fn has(&self, found: &[Bson]) -> bool {
-        self.person.len() == found.len()
-            && (self.person.values().zip(found)).all(|(wanted, found)| has(found, wanted))
+    pub fn matches_fields(&self, actual: &[Bson]) -> bool {
+        self.subject_conditions.len() == actual.len()
+            && (self.subject_conditions.values().zip(actual)).all(|(candidates, actual)| matches_any(actual, candidates))
     }
 }
 
 /// Returns the BSON values that match a value of the rule's `only` filter.
 #[must_use]
-pub fn kind(value: &str) -> Vec<Bson> {
-    let mut all = values(value);
-    all.extend(value.parse::<bool>().ok().map(Bson::from));
-    all
+pub fn only_filter_values(value: &str) -> Vec<Bson> {
+    let mut candidates = candidate_values(value);
+    candidates.extend(value.parse::<bool>().ok().map(Bson::from));
+    candidates
 }
 
 /// Merges the queries into one if the rule has a single `where` field, because one `$in` list is
 /// faster than many `$or` branches.
-fn together(queries: &[&Query]) -> Option<Query> {
+fn merge_queries(queries: &[&SubjectQuery]) -> Option<SubjectQuery> {
     let (first, others) = queries.split_first()?;
-    if first.person.len() != 1 {
+    if first.subject_conditions.len() != 1 {
         return None;
     }
-    let mut all = (*first).clone();
-    for (field, values) in others.iter().flat_map(|query| &query.person) {
-        all.person
+    let mut merged = (*first).clone();
+    for (field, values) in others.iter().flat_map(|query| &query.subject_conditions) {
+        merged.subject_conditions
             .entry(field.clone())
             .or_default()
             .extend_from_slice(values);
     }
-    Some(all)
+    Some(merged)
 }
 
 /// Returns a filter for the documents of any of the data subjects. It matches nothing if `queries`
 /// is empty.
 #[must_use]
-pub fn any_of(queries: &[&Query]) -> Document {
+pub fn batch_filter(queries: &[&SubjectQuery]) -> Document {
     if queries.is_empty() {
         return doc! {"_id": one_of(&[])};
     }
-    together(queries).map_or_else(
+    merge_queries(queries).map_or_else(
         || {
-            let each: Vec<Document> = queries.iter().map(|query| query.filter()).collect();
-            doc! {"$or": each}
+            let filters: Vec<Document> = queries.iter().map(|query| query.filter()).collect();
+            doc! {"$or": filters}
         },
-        |all| all.filter(),
+        |merged| merged.filter(),
     )
 }
 
 /// Restricts a filter to documents that are not yet erased. With `clearFields`, these still have at
 /// least one of the fields.
 #[must_use]
-pub fn undone(rule: &CollectionErasure, filter: Document) -> Document {
+pub fn restrict_to_unerased(rule: &CollectionErasure, filter: Document) -> Document {
     if rule.clear_fields.is_empty() {
         return filter;
     }
     let cleared = rule.clear_fields.iter();
-    let there: Vec<Document> = cleared
+    let field_exists: Vec<Document> = cleared
         .map(|field| doc! {field: {"$exists": true}})
         .collect();
-    doc! {"$and": [filter, {"$or": there}]}
+    doc! {"$and": [filter, {"$or": field_exists}]}
 }
 
 /// Returns a `$group` stage that counts documents by the values of the rule's `where` fields.
 #[must_use]
-pub fn by_fields(rule: &CollectionErasure) -> Document {
+pub fn group_by_fields(rule: &CollectionErasure) -> Document {
     let fields: Vec<String> = rule
         .fields
         .keys()
@@ -150,39 +150,39 @@ pub fn by_fields(rule: &CollectionErasure) -> Document {
 
 /// Returns the write statements that apply a rule to a batch of data subjects.
 #[must_use]
-pub fn statements(rule: &CollectionErasure, people: &[&Query]) -> Vec<Document> {
+pub fn erase_statements(rule: &CollectionErasure, queries: &[&SubjectQuery]) -> Vec<Document> {
     if rule.take_out.is_none() {
-        return vec![statement(rule, undone(rule, any_of(people)))];
+        return vec![delete_or_unset_statement(rule, restrict_to_unerased(rule, batch_filter(queries)))];
     }
-    let all = together(people);
-    let each = all
+    let merged = merge_queries(queries);
+    let selectors = merged
         .iter()
-        .chain(people.iter().copied().filter(|_| all.is_none()));
-    let each = each.filter_map(Query::elements);
-    each.flat_map(|elements| elements.statements()).collect()
+        .chain(queries.iter().copied().filter(|_| merged.is_none()));
+    let selectors = selectors.filter_map(SubjectQuery::element_selector);
+    selectors.flat_map(|selector| selector.statements()).collect()
 }
 
 /// Returns the statement that deletes the matching documents or clears their fields.
-fn statement(rule: &CollectionErasure, filter: Document) -> Document {
+fn delete_or_unset_statement(rule: &CollectionErasure, filter: Document) -> Document {
     let collation = doc! {"locale": "simple"};
     if rule.clear_fields.is_empty() {
         return doc! {"q": filter, "limit": 0, "collation": collation};
     }
     // Unlike the `$unset` operator, the pipeline stage also reaches into arrays.
-    let unset = doc! {"$unset": outermost(&rule.clear_fields)};
+    let unset = doc! {"$unset": outermost_fields(&rule.clear_fields)};
     doc! {"q": filter, "u": [unset], "multi": true, "collation": collation}
 }
 
 /// Drops the fields that are nested in other listed fields, because the server rejects overlapping
 /// paths.
-fn outermost(fields: &[String]) -> Vec<String> {
-    let within = |field: &str, other: &str| {
+fn outermost_fields(fields: &[String]) -> Vec<String> {
+    let is_nested_in = |field: &str, other: &str| {
         let rest = field.strip_prefix(other);
         rest.is_some_and(|rest| rest.starts_with('.'))
     };
     let outer = fields
         .iter()
-        .filter(|field| !fields.iter().any(|other| within(field, other)));
+        .filter(|field| !fields.iter().any(|other| is_nested_in(field, other)));
     outer.cloned().collect()
 }
 
@@ -191,93 +191,93 @@ mod tests {
     use super::*;
     use domicile_ledger::failure::FailureReason;
 
-    fn rule(fields: &[(&str, &str)], clears: &[&str]) -> CollectionErasure {
+    fn rule(fields: &[(&str, &str)], clear_fields: &[&str]) -> CollectionErasure {
         CollectionErasure {
             collection: "orders".into(),
             fields: fields
                 .iter()
                 .map(|(f, i)| ((*f).into(), (*i).into()))
                 .collect(),
-            clear_fields: clears.iter().map(|f| (*f).into()).collect(),
+            clear_fields: clear_fields.iter().map(|f| (*f).into()).collect(),
             ..CollectionErasure::default()
         }
     }
 
-    fn query(rule: &CollectionErasure, person: &[(&str, &str)]) -> Query {
-        Query::of(rule, &person.iter().copied().collect()).unwrap()
+    fn query(rule: &CollectionErasure, identifiers: &[(&str, &str)]) -> SubjectQuery {
+        SubjectQuery::new(rule, &identifiers.iter().copied().collect()).unwrap()
     }
 
     #[test]
     fn every_field_must_match() {
         let rule = rule(&[("to", "mail"), ("shop.id", "id")], &[]);
-        let one = query(&rule, &[("id", "7"), ("mail", "a@b.c")]);
+        let subject = query(&rule, &[("id", "7"), ("mail", "a@b.c")]);
         let id = Bson::Int64(7);
         let filter = doc! {"shop.id": {"$in": ["7", id.clone()]}, "to": {"$in": ["a@b.c"]}};
-        assert_eq!(one.filter(), filter);
+        assert_eq!(subject.filter(), filter);
         assert_eq!(
-            any_of(&[&one, &one]),
+            batch_filter(&[&subject, &subject]),
             doc! {"$or": [filter.clone(), filter]}
         );
-        assert!(one.has(&[id.clone(), "a@b.c".into()]));
-        assert!(!one.has(&[id.clone(), Bson::Null]) && !one.has(&[id]) && !one.has(&[]));
+        assert!(subject.matches_fields(&[id.clone(), "a@b.c".into()]));
+        assert!(!subject.matches_fields(&[id.clone(), Bson::Null]) && !subject.matches_fields(&[id]) && !subject.matches_fields(&[]));
         let expected = doc! {"$group": {"_id": ["$shop.id", "$to"], "count": {"$sum": 1}}};
-        assert_eq!(by_fields(&rule), expected);
+        assert_eq!(group_by_fields(&rule), expected);
     }
 
     #[test]
-    fn many_people_are_one_list() {
+    fn merges_single_field_queries_into_one_in_list() {
         let rule = rule(&[("to", "mail")], &[]);
-        let (one, other) = (
+        let (first, second) = (
             query(&rule, &[("mail", "a")]),
             query(&rule, &[("mail", "b")]),
         );
-        assert_eq!(any_of(&[&one, &other]), doc! {"to": {"$in": ["a", "b"]}});
-        assert_eq!(any_of(&[]), doc! {"_id": {"$in": []}});
+        assert_eq!(batch_filter(&[&first, &second]), doc! {"to": {"$in": ["a", "b"]}});
+        assert_eq!(batch_filter(&[]), doc! {"_id": {"$in": []}});
     }
 
     #[test]
-    fn only_the_kind_that_is_meant_is_found() {
+    fn only_filter_restricts_documents_and_elements() {
         let mut rule = rule(&[("members.id", "id")], &[]);
         rule.only = [("members.type".into(), "customer".into())].into();
-        let (one, other) = (query(&rule, &[("id", "a")]), query(&rule, &[("id", "b")]));
+        let (first, second) = (query(&rule, &[("id", "a")]), query(&rule, &[("id", "b")]));
         let both = doc! {"members.id": {"$in": ["a", "b"]}, "members.type": {"$in": ["customer"]}};
-        assert_eq!(any_of(&[&one, &other]), both);
-        assert!(one.is_told_by_fields());
-        assert_eq!(kind("true").last(), Some(&true.into()));
+        assert_eq!(batch_filter(&[&first, &second]), both);
+        assert!(first.is_attributable_by_fields());
+        assert_eq!(only_filter_values("true").last(), Some(&true.into()));
         // With `takeOut`, both conditions must hold for the same element.
         rule.take_out = Some("members".into());
-        let (one, other) = (query(&rule, &[("id", "a")]), query(&rule, &[("id", "b")]));
-        assert!(!one.is_told_by_fields());
+        let (first, second) = (query(&rule, &[("id", "a")]), query(&rule, &[("id", "b")]));
+        assert!(!first.is_attributable_by_fields());
         let element = doc! {"id": {"$in": ["a", "b"]}, "type": {"$in": ["customer"]}};
         let list = doc! {"members": {"$elemMatch": element.clone()}};
-        let found = any_of(&[&one, &other]);
-        assert_eq!(found.get_array("$or").unwrap()[0], list.into());
-        let statements = statements(&rule, &[&one, &other]);
+        let filter = batch_filter(&[&first, &second]);
+        assert_eq!(filter.get_array("$or").unwrap()[0], list.into());
+        let statements = erase_statements(&rule, &[&first, &second]);
         let pull = doc! {"$pull": {"members": element}};
         assert_eq!(statements[0].get_document("u").unwrap(), &pull);
     }
 
     #[test]
-    fn a_missing_identifier_matches_nothing_and_an_empty_one_is_refused() {
+    fn missing_identifier_matches_nothing_and_empty_one_is_rejected() {
         let rule = rule(&[("to", "mail"), ("id", "id")], &[]);
-        let query = |subject: &[(&str, &str)]| Query::of(&rule, &subject.iter().copied().collect());
+        let query = |subject: &[(&str, &str)]| SubjectQuery::new(&rule, &subject.iter().copied().collect());
         let filter = query(&[("id", "7")]).unwrap().filter();
         assert_eq!(filter.get("to"), Some(&one_of(&[])));
-        let failure = query(&[("id", "7"), ("mail", " ")]).err();
-        assert_eq!(failure.unwrap().reason, FailureReason::Identifier);
+        let error = query(&[("id", "7"), ("mail", " ")]).err();
+        assert_eq!(error.unwrap().reason, FailureReason::Identifier);
     }
 
     #[test]
-    fn what_is_cleared_isnt_found_any_more() {
+    fn cleared_documents_no_longer_match() {
         let rule = rule(&[("id", "id")], &["a", "a.b", "ab"]);
-        let there = doc! {"$or": [
+        let field_exists = doc! {"$or": [
             {"a": {"$exists": true}}, {"a.b": {"$exists": true}}, {"ab": {"$exists": true}}
         ]};
         assert_eq!(
-            undone(&rule, doc! {"id": 1}),
-            doc! {"$and": [{"id": 1}, there]}
+            restrict_to_unerased(&rule, doc! {"id": 1}),
+            doc! {"$and": [{"id": 1}, field_exists]}
         );
-        let update = statement(&rule, doc! {"id": 1});
+        let update = delete_or_unset_statement(&rule, doc! {"id": 1});
         assert_eq!(
             update.get_array("u").unwrap()[0],
             doc! {"$unset": ["a", "ab"]}.into()

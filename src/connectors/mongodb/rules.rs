@@ -5,39 +5,39 @@
 use futures::TryStreamExt as _;
 use mongodb::bson::{Document, doc, oid::ObjectId};
 
-use super::MongoDb;
-use super::collections::{Collections, usable};
+use super::MongoDbConnector;
+use super::collections::{CollectionInfos, validate_collection};
 use super::elements::one_of;
-use super::queries::{Query, kind, statements};
-use super::server::{Server, asked};
+use super::queries::{SubjectQuery, only_filter_values, erase_statements};
+use super::server::{MongoClient, with_timeout};
 use crate::legacy_text;
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::{Finding, Severity};
 
 /// Smaller collections are quick to scan, so no index is recommended for them.
-const MANY: u64 = 10_000;
+const MIN_DOCUMENTS_FOR_INDEX_ADVICE: u64 = 10_000;
 
-impl MongoDb {
+impl MongoDbConnector {
     /// Returns the findings for all rules and for the deployment.
-    pub(super) async fn look_at_rules(&self) -> Result<Vec<Finding>, TargetError> {
+    pub(super) async fn check_target(&self) -> Result<Vec<Finding>, TargetError> {
         let limits = &self.limits;
-        let server = Server::open(&self.credentials, &self.prober, limits).await?;
-        let standing = server.standing(limits).await?;
-        let collections = server.collections(&self.rules, limits).await?;
+        let client = MongoClient::open(&self.credentials_dir, &self.probe_client, limits).await?;
+        let topology = client.topology(limits).await?;
+        let collections = client.list_collections(&self.rules, limits).await?;
         let mut findings = Vec::new();
         for rule in &self.rules {
-            match self.look_at(&server, rule, &collections).await {
-                Ok(found) => findings.extend(found),
-                Err(failure) if matches!(failure.reason, FailureReason::Missing | FailureReason::Refused) => {
-                    findings.push(Finding::new(Severity::Blocking, failure.detail));
+            match self.check_rule(&client, rule, &collections).await {
+                Ok(rule_findings) => findings.extend(rule_findings),
+                Err(error) if matches!(error.reason, FailureReason::Missing | FailureReason::Refused) => {
+                    findings.push(Finding::new(Severity::Blocking, error.detail));
                 }
-                Err(failure) => return Err(failure),
+                Err(error) => return Err(error),
             }
         }
-        let said = self.residue.map(|residue| residue.days);
-        if said.is_none() {
-            let days = standing.assumed_days();
+        let configured_days = self.residue.map(|residue| residue.days);
+        if configured_days.is_none() {
+            let days = topology.default_residue_days();
             findings.push(Finding::new(
                 Severity::Advice,
                 format!(
@@ -45,29 +45,29 @@ impl MongoDb {
                      longest time that any of these keeps the data. Without residueDays, Domicile assumes {days} days"
                 ),
             ));
-            if standing.sharded {
-                let words = "the oplogs of a sharded MongoDB cluster cannot be read through mongos, so Domicile cannot tell how long \
+            if topology.sharded {
+                let message = "the oplogs of a sharded MongoDB cluster cannot be read through mongos, so Domicile cannot tell how long \
                     they retain erased data. Run rs.printReplicationInfo() on each shard, and set residueDays to at least the longest \
                     oplog window";
-                findings.push(Finding::new(Severity::Advice, words));
+                findings.push(Finding::new(Severity::Advice, message));
             }
         }
-        if standing.atlas {
-            let words = "Domicile cannot search or erase documents in an Atlas Online Archive, although applications can still query \
+        if topology.atlas {
+            let message = "Domicile cannot search or erase documents in an Atlas Online Archive, although applications can still query \
                 them. If Atlas archives a collection of this target, configure the archive to expire its data, or exclude personal \
                 data from archiving";
-            findings.push(Finding::new(Severity::Advice, words));
+            findings.push(Finding::new(Severity::Advice, message));
         }
-        let days = said.unwrap_or(standing.assumed_days());
-        if !standing.sharded
-            && let Some(oplog) = server.oplog_days(limits).await?
-            && oplog > days
+        let days = configured_days.unwrap_or(topology.default_residue_days());
+        if !topology.sharded
+            && let Some(oplog_days) = client.oplog_window_days(limits).await?
+            && oplog_days > days
         {
             findings.push(Finding::new(
                 Severity::Advice,
                 format!(
-                    "the MongoDB oplog window is {oplog} days, and the oplog retains erased data for that long. Erasure proofs therefore \
-                     state {oplog} days of residue instead of {days}. To shorten the window, shrink the oplog with replSetResizeOplog"
+                    "the MongoDB oplog window is {oplog_days} days, and the oplog retains erased data for that long. Erasure proofs therefore \
+                     state {oplog_days} days of residue instead of {days}. To shorten the window, shrink the oplog with replSetResizeOplog"
                 ),
             ));
         }
@@ -76,123 +76,123 @@ impl MongoDb {
         Ok(findings)
     }
 
-    async fn look_at(
+    async fn check_rule(
         &self,
-        server: &Server,
+        client: &MongoClient,
         rule: &CollectionErasure,
-        collections: &Collections,
+        collections: &CollectionInfos,
     ) -> Result<Vec<Finding>, TargetError> {
-        usable(rule, collections, server.database.name())?;
-        let tried = server.clear(rule, vec![trial(rule)], 0, &self.limits);
-        let tried = tried.await?;
-        if let Some((_, failure)) = tried.failed.into_iter().next() {
-            return Err(failure);
+        validate_collection(rule, collections, client.database.name())?;
+        let dry_run = client.execute_writes(rule, vec![dry_run_statements(rule)], 0, &self.limits);
+        let dry_run = dry_run.await?;
+        if let Some((_, error)) = dry_run.errors.into_iter().next() {
+            return Err(error);
         }
         let mut findings = collections
             .get(&rule.collection)
-            .map_or_else(Vec::new, |collection| of_collection(rule, collection));
+            .map_or_else(Vec::new, |collection| collection_findings(rule, collection));
         let name = &rule.collection;
         for field in rule.fields.keys() {
-            if server
-                .lacks(rule, doc! {field: {"$exists": true}}, self)
+            if client
+                .has_no_match(rule, doc! {field: {"$exists": true}}, self)
                 .await?
             {
-                findings.push(missing_field(name, field));
+                findings.push(missing_field_finding(name, field));
             }
         }
         for (field, value) in &rule.only {
-            if server
-                .lacks(rule, doc! {field: one_of(&kind(value))}, self)
+            if client
+                .has_no_match(rule, doc! {field: one_of(&only_filter_values(value))}, self)
                 .await?
             {
-                findings.push(missing_value(name, field, value));
+                findings.push(missing_value_finding(name, field, value));
             }
         }
-        findings.extend(server.shared(rule, &self.limits).await?);
-        findings.extend(server.any_kinds(rule, &self.limits).await?);
-        findings.extend(server.wants_index(rule, self).await?);
+        findings.extend(client.check_shared_arrays(rule, &self.limits).await?);
+        findings.extend(client.check_polymorphic_ids(rule, &self.limits).await?);
+        findings.extend(client.check_index(rule, self).await?);
         Ok(findings)
     }
 }
 
-impl Server {
+impl MongoClient {
     /// Returns whether the collection has documents, but none that satisfies the `matching` filter.
     /// Returns false if a query times out.
-    async fn lacks(
+    async fn has_no_match(
         &self,
         rule: &CollectionErasure,
-        found: Document,
-        of: &MongoDb,
+        matching: Document,
+        connector: &MongoDbConnector,
     ) -> Result<bool, TargetError> {
         let collection = self.database.collection::<Document>(&rule.collection);
-        let limit = of.limits.replication;
-        for filter in [doc! {}, found] {
-            let any = filter.is_empty();
-            let found = collection
+        let timeout = connector.limits.replication;
+        for filter in [doc! {}, matching] {
+            let expects_match = filter.is_empty();
+            let matching = collection
                 .find_one(filter)
                 .projection(doc! {"_id": 1})
-                .max_time(limit)
+                .max_time(timeout)
                 .into_future();
-            match asked(limit, found, "check the rule's fields").await {
-                Ok(found) if found.is_some() == any => {}
+            match with_timeout(timeout, matching, "check the rule's fields").await {
+                Ok(matching) if matching.is_some() == expects_match => {}
                 Ok(_) => return Ok(false),
-                Err(failure) if failure.reason == FailureReason::Timeout => return Ok(false),
-                Err(failure) => return Err(failure),
+                Err(error) if error.reason == FailureReason::Timeout => return Ok(false),
+                Err(error) => return Err(error),
             }
         }
         Ok(true)
     }
 
     /// Recommends an index if the collection is large and has no usable one.
-    async fn wants_index(
+    async fn check_index(
         &self,
         rule: &CollectionErasure,
-        of: &MongoDb,
+        connector: &MongoDbConnector,
     ) -> Result<Option<Finding>, TargetError> {
-        let (name, limit) = (&rule.collection, of.limits.response);
+        let (name, timeout) = (&rule.collection, connector.limits.response);
         let collection = self.database.collection::<Document>(name);
-        let doing = "check the collection's indexes";
-        let documents = asked(
-            limit,
+        let action = "check the collection's indexes";
+        let documents = with_timeout(
+            timeout,
             collection.estimated_document_count().into_future(),
-            doing,
+            action,
         )
         .await?;
-        if documents < MANY {
+        if documents < MIN_DOCUMENTS_FOR_INDEX_ADVICE {
             return Ok(None);
         }
         let indexes = async {
             let indexes = collection.list_indexes().await?.with_type::<Document>();
             indexes.try_collect::<Vec<_>>().await
         };
-        let indexes = asked(limit, indexes, doing).await?;
-        Ok(missing_index(rule, &indexes).map(|field| {
-            let words = format!(
+        let indexes = with_timeout(timeout, indexes, action).await?;
+        Ok(field_to_index(rule, &indexes).map(|field| {
+            let message = format!(
                 "no usable index covers the rule for collection {name}, so every batch of requests scans all {documents} documents. \
                  Create one with db.getCollection(\"{name}\").createIndex({{\"{field}\": 1}}, {{collation: {{locale: \"simple\"}}}})"
             );
-            Finding::new(Severity::Advice, words)
+            Finding::new(Severity::Advice, message)
         }))
     }
 }
 
 /// Returns the rule's write statements, restricted so that they match no document.
-fn trial(rule: &CollectionErasure) -> Vec<Document> {
-    let nobody = || vec![ObjectId::new().into()];
+fn dry_run_statements(rule: &CollectionErasure) -> Vec<Document> {
+    let unused_id = || vec![ObjectId::new().into()];
     let fields = rule.fields.keys();
-    let nobodys = fields.map(|field| (field.clone(), nobody())).collect();
-    let mut statements = statements(rule, &[&Query::with(rule, nobodys)]);
+    let conditions = fields.map(|field| (field.clone(), unused_id())).collect();
+    let mut statements = erase_statements(rule, &[&SubjectQuery::from_conditions(rule, conditions)]);
     for statement in &mut statements {
         let filter = statement.remove("q").unwrap_or_default();
         // A condition on `_id` lets the server see immediately that nothing matches.
-        let none = doc! {"_id": one_of(&nobody())};
-        statement.insert("q", doc! {"$and": [none, filter]});
+        let id_filter = doc! {"_id": one_of(&unused_id())};
+        statement.insert("q", doc! {"$and": [id_filter, filter]});
     }
     statements
 }
 
 /// Reports that no document has a `where` field of the rule.
-fn missing_field(name: &str, field: &str) -> Finding {
+fn missing_field_finding(name: &str, field: &str) -> Finding {
     let message = format!(
         "no document in collection {name} has the field {field}, so the rule never matches. Check the field name in the workflow"
     );
@@ -202,7 +202,7 @@ fn missing_field(name: &str, field: &str) -> Finding {
 }
 
 /// Reports that no document has an `only` value of the rule.
-fn missing_value(name: &str, field: &str, value: &str) -> Finding {
+fn missing_value_finding(name: &str, field: &str, value: &str) -> Finding {
     let message = format!(
         "no document in collection {name} has the value \"{value}\" in field {field}, so the rule never matches. Check the value in \
          the rule's \"only\" filter"
@@ -213,37 +213,37 @@ fn missing_value(name: &str, field: &str, value: &str) -> Finding {
 }
 
 /// Returns the findings that follow from a collection's options and name.
-fn of_collection(rule: &CollectionErasure, collection: &Document) -> Vec<Finding> {
+fn collection_findings(rule: &CollectionErasure, collection: &Document) -> Vec<Finding> {
     let name = &rule.collection;
     let mut findings = Vec::new();
     let Ok(options) = collection.get_document("options") else {
         return findings;
     };
     if options.get_document("collation").is_ok() {
-        let words = format!(
+        let message = format!(
             "collection {name} has a default collation that can treat different spellings as equal, but Domicile matches identifiers \
              exactly and can miss such variants. Include every spelling in use when you submit a request"
         );
-        let finding = Finding::new(Severity::Omission, words).with_object(name.clone());
+        let finding = Finding::new(Severity::Omission, message).with_object(name.clone());
         findings.push(finding.with_legacy_detail(legacy_text::collation(name)));
     }
     let images = options.get_document("changeStreamPreAndPostImages");
     if images.is_ok_and(|images| images.get_bool("enabled").unwrap_or(false)) {
-        let words = format!(
+        let message = format!(
             "collection {name} stores pre-images of changed and deleted documents (changeStreamPreAndPostImages), which retain erased \
              data. Configure the pre-images to expire, or set residueDays to cover their retention"
         );
-        findings.push(Finding::new(Severity::Advice, words));
+        findings.push(Finding::new(Severity::Advice, message));
     }
     if let Some(bucket) = name.strip_suffix(".files")
         && rule.clear_fields.is_empty()
         && rule.take_out.is_none()
     {
-        let words = format!(
+        let message = format!(
             "the rule deletes GridFS metadata from {name}, but the file contents remain in {bucket}.chunks, which has no identifiers \
              to match on. Delete the files through the application, or store personal files elsewhere"
         );
-        let finding = Finding::new(Severity::Omission, words).with_object(format!("{bucket}.chunks"));
+        let finding = Finding::new(Severity::Omission, message).with_object(format!("{bucket}.chunks"));
         findings.push(finding.with_legacy_detail(legacy_text::gridfs_chunks(name, bucket)));
     }
     findings
@@ -251,14 +251,14 @@ fn of_collection(rule: &CollectionErasure, collection: &Document) -> Vec<Finding
 
 /// Returns a field to index if no usable index starts with one of the rule's fields. Partial
 /// indexes are not usable, and an index with a collation cannot serve exact matches.
-fn missing_index<'r>(rule: &'r CollectionErasure, indexes: &[Document]) -> Option<&'r str> {
-    let first = |index: &Document| {
+fn field_to_index<'r>(rule: &'r CollectionErasure, indexes: &[Document]) -> Option<&'r str> {
+    let leading_field = |index: &Document| {
         let usable =
             !index.contains_key("collation") && !index.contains_key("partialFilterExpression");
         let key = index.get_document("key").ok()?;
         key.keys().next().filter(|_| usable).cloned()
     };
-    let mut indexed = indexes.iter().filter_map(first);
+    let mut indexed = indexes.iter().filter_map(leading_field);
     if indexed.any(|field| rule.fields.contains_key(&field)) {
         return None;
     }
@@ -278,53 +278,53 @@ mod tests {
     }
 
     #[test]
-    fn an_index_helps_if_it_begins_with_a_field_and_compares_exactly() {
+    fn usable_index_starts_with_rule_field_and_has_no_collation() {
         let rule = rule("orders");
-        let wanted = |indexes: &[Document]| missing_index(&rule, indexes).map(str::to_owned);
-        let other = doc! {"key": {"_id": 1}};
-        assert_eq!(wanted(std::slice::from_ref(&other)).as_deref(), Some("a"));
-        assert_eq!(wanted(&[other, doc! {"key": {"b": 1, "x": 1}}]), None);
-        for useless in [
+        let recommended = |indexes: &[Document]| field_to_index(&rule, indexes).map(str::to_owned);
+        let id_index = doc! {"key": {"_id": 1}};
+        assert_eq!(recommended(std::slice::from_ref(&id_index)).as_deref(), Some("a"));
+        assert_eq!(recommended(&[id_index, doc! {"key": {"b": 1, "x": 1}}]), None);
+        for unusable in [
             doc! {"key": {"x": 1, "a": 1}},
             doc! {"key": {"a": 1}, "collation": {"locale": "en"}},
             doc! {"key": {"a": 1}, "partialFilterExpression": {"x": 1}},
         ] {
-            assert!(wanted(&[useless]).is_some());
+            assert!(recommended(&[unusable]).is_some());
         }
     }
 
     #[test]
-    fn what_a_collection_keeps_is_said() {
-        let found = |name: &str, options: Document| {
-            let found = of_collection(&rule(name), &doc! {"options": options});
-            found.into_iter().map(|f| f.severity).collect::<Vec<_>>()
+    fn reports_gridfs_collation_and_pre_images() {
+        let severities = |name: &str, options: Document| {
+            let severities = collection_findings(&rule(name), &doc! {"options": options});
+            severities.into_iter().map(|f| f.severity).collect::<Vec<_>>()
         };
-        assert_eq!(found("orders", doc! {}), []);
-        assert_eq!(found("photos.files", doc! {}), [Severity::Omission]);
+        assert_eq!(severities("orders", doc! {}), []);
+        assert_eq!(severities("photos.files", doc! {}), [Severity::Omission]);
         let collation = doc! {"collation": {"locale": "en"}};
-        assert_eq!(found("orders", collation), [Severity::Omission]);
+        assert_eq!(severities("orders", collation), [Severity::Omission]);
         let images = doc! {"changeStreamPreAndPostImages": {"enabled": true}};
-        assert_eq!(found("orders", images), [Severity::Advice]);
+        assert_eq!(severities("orders", images), [Severity::Advice]);
     }
 
     #[test]
-    fn omissions_accepted_by_their_earlier_text_stay_accepted() {
-        let finding = missing_field("orders", "custmerId");
-        let earlier = "no document of orders has a field custmerId, so nobody is found there: correct the workflow if it is called \
+    fn omissions_match_their_legacy_text() {
+        let finding = missing_field_finding("orders", "custmerId");
+        let legacy = "no document of orders has a field custmerId, so nobody is found there: correct the workflow if it is called \
             otherwise";
-        assert!(finding.matches_acceptance(earlier), "{finding:?}");
-        let finding = missing_value("versions", "kind", "customer");
-        let earlier = "no document of versions has customer in kind, so nobody is found there: correct only if it is written \
+        assert!(finding.matches_acceptance(legacy), "{finding:?}");
+        let finding = missing_value_finding("versions", "kind", "customer");
+        let legacy = "no document of versions has customer in kind, so nobody is found there: correct only if it is written \
             otherwise";
-        assert!(finding.matches_acceptance(earlier), "{finding:?}");
+        assert!(finding.matches_acceptance(legacy), "{finding:?}");
         let options = doc! {"options": {"collation": {"locale": "en"}}};
-        let finding = of_collection(&rule("orders"), &options).remove(0);
-        let earlier = "orders takes texts for the same that are written otherwise (its collation), and people are looked for as they \
+        let finding = collection_findings(&rule("orders"), &options).remove(0);
+        let legacy = "orders takes texts for the same that are written otherwise (its collation), and people are looked for as they \
             are written: file requests with each spelling that is in use";
-        assert!(finding.matches_acceptance(earlier), "{finding:?}");
-        let finding = of_collection(&rule("photos.files"), &doc! {"options": {}}).remove(0);
-        let earlier = "what the files of photos.files hold stays in photos.chunks, which has no identifiers: delete files by the \
+        assert!(finding.matches_acceptance(legacy), "{finding:?}");
+        let finding = collection_findings(&rule("photos.files"), &doc! {"options": {}}).remove(0);
+        let legacy = "what the files of photos.files hold stays in photos.chunks, which has no identifiers: delete files by the \
             application, or keep people's files elsewhere";
-        assert!(finding.matches_acceptance(earlier), "{finding:?}");
+        assert!(finding.matches_acceptance(legacy), "{finding:?}");
     }
 }

@@ -5,19 +5,19 @@
 
 use domicile_api::rights_targets::CollectionErasure;
 
-use super::elements::DEEPEST;
-use crate::several::within;
+use super::elements::MAX_PATH_SEGMENTS;
+use crate::several::relative_path;
 
 /// Fails if a rule would match every document, match none, or miss some of a data subject's data.
-pub fn valid(rules: &[CollectionErasure]) -> anyhow::Result<()> {
+pub fn validate_rules(rules: &[CollectionErasure]) -> anyhow::Result<()> {
     for rule in rules {
-        alone(rule)?;
+        validate_rule(rule)?;
     }
     let pairs = rules.iter().zip(1..);
     for (earlier, later) in
-        pairs.flat_map(|(rule, at)| rules.iter().skip(at).map(move |later| (rule, later)))
+        pairs.flat_map(|(rule, next_index)| rules.iter().skip(next_index).map(move |later| (rule, later)))
     {
-        if let Some(field) = hidden(earlier, later) {
+        if let Some(field) = order_conflict(earlier, later) {
             let name = &later.collection;
             anyhow::ensure!(
                 earlier.take_out.is_some(),
@@ -33,7 +33,7 @@ pub fn valid(rules: &[CollectionErasure]) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn alone(rule: &CollectionErasure) -> anyhow::Result<()> {
+fn validate_rule(rule: &CollectionErasure) -> anyhow::Result<()> {
     let name = &rule.collection;
     anyhow::ensure!(
         !rule.fields.is_empty(),
@@ -43,8 +43,8 @@ fn alone(rule: &CollectionErasure) -> anyhow::Result<()> {
     for field in fields.chain(&rule.clear_fields).chain(&rule.take_out) {
         let parts = field.split('.').enumerate();
         let mut parts = parts.map(|(n, part)| {
-            let number = n > 0 && part.parse::<u32>().is_ok();
-            !part.is_empty() && !part.starts_with('$') && !number
+            let is_index = n > 0 && part.parse::<u32>().is_ok();
+            !part.is_empty() && !part.starts_with('$') && !is_index
         });
         anyhow::ensure!(
             parts.all(|is_name| is_name),
@@ -52,8 +52,8 @@ fn alone(rule: &CollectionErasure) -> anyhow::Result<()> {
              array indexes"
         );
     }
-    let mut both = rule.only.keys();
-    if let Some(field) = both.find(|field| rule.fields.contains_key(*field)) {
+    let mut only_fields = rule.only.keys();
+    if let Some(field) = only_fields.find(|field| rule.fields.contains_key(*field)) {
         anyhow::bail!(
             "the rule for collection {name} lists field {field} in both \"where\" and \"only\"; remove it from one of them"
         );
@@ -63,128 +63,128 @@ fn alone(rule: &CollectionErasure) -> anyhow::Result<()> {
         !cleared.any(|field| field.split('.').next() == Some("_id")),
         "the rule for collection {name} cannot clear _id; remove it from clearFields, or delete the documents instead"
     );
-    let Some(list) = &rule.take_out else {
+    let Some(array) = &rule.take_out else {
         return Ok(());
     };
     anyhow::ensure!(
         rule.clear_fields.is_empty(),
         "a rule for collection {name} sets both takeOut and clearFields; split it into two rules and list the one with takeOut last"
     );
-    let theirs = rule.fields.keys().filter_map(|field| within(field, list));
-    let theirs: Vec<&str> = theirs.collect();
+    let element_fields = rule.fields.keys().filter_map(|field| relative_path(field, array));
+    let element_fields: Vec<&str> = element_fields.collect();
     anyhow::ensure!(
-        !theirs.is_empty(),
-        "the rule for collection {name} sets takeOut: {list}, but \"where\" has no field inside that array to identify the data \
+        !element_fields.is_empty(),
+        "the rule for collection {name} sets takeOut: {array}, but \"where\" has no field inside that array to identify the data \
          subject's elements"
     );
-    let all = theirs.len()
+    let element_conditions = element_fields.len()
         + rule
             .only
             .keys()
-            .filter_map(|field| within(field, list))
+            .filter_map(|field| relative_path(field, array))
             .count();
     anyhow::ensure!(
-        all == 1 || !theirs.contains(&"") && !rule.only.contains_key(list),
-        "the rule for collection {name} matches the elements of {list} both as scalar values and by their fields; use one or the other"
+        element_conditions == 1 || !element_fields.contains(&"") && !rule.only.contains_key(array),
+        "the rule for collection {name} matches the elements of {array} both as scalar values and by their fields; use one or the other"
     );
     anyhow::ensure!(
-        list.split('.').count() <= DEEPEST,
-        "takeOut path {list} in the rule for collection {name} is nested too deeply: the maximum is {DEEPEST} segments"
+        array.split('.').count() <= MAX_PATH_SEGMENTS,
+        "takeOut path {array} in the rule for collection {name} is nested too deeply: the maximum is {MAX_PATH_SEGMENTS} segments"
     );
     Ok(())
 }
 
 /// Returns a field that the earlier rule removes, but that the later rule needs to find the data it
 /// must erase.
-fn hidden<'r>(earlier: &'r CollectionErasure, later: &CollectionErasure) -> Option<&'r String> {
+fn order_conflict<'r>(earlier: &'r CollectionErasure, later: &CollectionErasure) -> Option<&'r String> {
     if earlier.collection != later.collection {
         return None;
     }
-    let gone = |field: &String| {
+    let is_cleared = |field: &String| {
         let mut cleared = earlier.clear_fields.iter();
-        cleared.any(|cleared| within(field, cleared).is_some())
+        cleared.any(|cleared| relative_path(field, cleared).is_some())
     };
     // Elements are removed individually, so the remaining ones still match as before.
-    let same_list = |list: &String| {
-        let taken = earlier.take_out.as_ref();
-        taken.is_some_and(|taken| within(list, taken).is_some())
+    let is_same_array = |array: &String| {
+        let removed = earlier.take_out.as_ref();
+        removed.is_some_and(|removed| relative_path(array, removed).is_some())
     };
-    let nothing_more = match &later.take_out {
-        Some(list) => gone(list) || same_list(list),
-        None => !later.clear_fields.is_empty() && later.clear_fields.iter().all(gone),
+    let is_order_safe = match &later.take_out {
+        Some(array) => is_cleared(array) || is_same_array(array),
+        None => !later.clear_fields.is_empty() && later.clear_fields.iter().all(is_cleared),
     };
-    if nothing_more {
+    if is_order_safe {
         return None;
     }
-    let needed = |taken: &&String| {
+    let needed = |removed: &&String| {
         let mut needed = later.fields.keys().chain(later.only.keys());
-        needed.any(|field| within(field, taken).is_some() || within(taken, field).is_some())
+        needed.any(|field| relative_path(field, removed).is_some() || relative_path(removed, field).is_some())
     };
-    let mut taken = earlier.clear_fields.iter().chain(&earlier.take_out);
-    taken.find(needed)
+    let mut removed = earlier.clear_fields.iter().chain(&earlier.take_out);
+    removed.find(needed)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn rule(by: &str, clears: &[&str]) -> CollectionErasure {
+    fn rule(field: &str, clear_fields: &[&str]) -> CollectionErasure {
         CollectionErasure {
             collection: "invoices".into(),
-            fields: [(by.to_owned(), "id".to_owned())].into(),
-            clear_fields: clears.iter().map(|c| (*c).to_owned()).collect(),
+            fields: [(field.to_owned(), "id".to_owned())].into(),
+            clear_fields: clear_fields.iter().map(|c| (*c).to_owned()).collect(),
             ..CollectionErasure::default()
         }
     }
 
-    fn taking(by: &str, list: &str) -> CollectionErasure {
+    fn take_out_rule(field: &str, array: &str) -> CollectionErasure {
         CollectionErasure {
-            take_out: Some(list.to_owned()),
-            ..rule(by, &[])
+            take_out: Some(array.to_owned()),
+            ..rule(field, &[])
         }
     }
 
     #[test]
-    fn no_rule_takes_away_what_a_later_one_finds_people_by() {
+    fn detects_rule_that_removes_field_needed_by_later_rule() {
         let by_id = rule("customer.id", &["customer"]);
-        let more = rule("customer.email", &["customer", "delivery"]);
-        assert_eq!(hidden(&by_id, &more), Some(&"customer".to_owned()));
+        let by_email = rule("customer.email", &["customer", "delivery"]);
+        assert_eq!(order_conflict(&by_id, &by_email), Some(&"customer".to_owned()));
         assert_eq!(
-            hidden(&by_id, &rule("customer.email", &[])),
+            order_conflict(&by_id, &rule("customer.email", &[])),
             Some(&"customer".to_owned())
         );
         assert_eq!(
-            hidden(&by_id, &rule("customer.email", &["customer.name"])),
+            order_conflict(&by_id, &rule("customer.email", &["customer.name"])),
             None
         );
-        assert_eq!(hidden(&more, &by_id), None);
-        assert_eq!(hidden(&by_id, &rule("customers", &[])), None);
+        assert_eq!(order_conflict(&by_email, &by_id), None);
+        assert_eq!(order_conflict(&by_id, &rule("customers", &[])), None);
         // After `takeOut`, the array no longer identifies the data subject, but the rest of the
         // document may still hold their data.
-        let out = taking("members.email", "members");
-        assert_eq!(hidden(&out, &taking("members.phone", "members")), None);
-        assert_eq!(hidden(&out, &taking("messages.from", "messages")), None);
-        assert!(hidden(&out, &rule("members.email", &["note"])).is_some());
-        assert!(hidden(&out, &rule("members.email", &[])).is_some());
-        assert_eq!(hidden(&rule("members.email", &["note"]), &out), None);
+        let take_out = take_out_rule("members.email", "members");
+        assert_eq!(order_conflict(&take_out, &take_out_rule("members.phone", "members")), None);
+        assert_eq!(order_conflict(&take_out, &take_out_rule("messages.from", "messages")), None);
+        assert!(order_conflict(&take_out, &rule("members.email", &["note"])).is_some());
+        assert!(order_conflict(&take_out, &rule("members.email", &[])).is_some());
+        assert_eq!(order_conflict(&rule("members.email", &["note"]), &take_out), None);
     }
 
     #[test]
-    fn a_rule_that_cant_be_carried_out_is_refused() {
-        let said = |rule: CollectionErasure| valid(&[rule]).unwrap_err().to_string();
-        assert!(valid(&[rule("first name.e-mail", &["größe"])]).is_ok());
-        assert!(valid(&[rule("2024.id", &[])]).is_ok());
-        for no in ["a..b", "$a", "a.$b", "a.0.b", ""] {
-            assert!(said(rule(no, &[])).contains("invalid field path"), "{no}");
+    fn rejects_invalid_rules() {
+        let error_message = |rule: CollectionErasure| validate_rules(&[rule]).unwrap_err().to_string();
+        assert!(validate_rules(&[rule("first name.e-mail", &["größe"])]).is_ok());
+        assert!(validate_rules(&[rule("2024.id", &[])]).is_ok());
+        for invalid in ["a..b", "$a", "a.$b", "a.0.b", ""] {
+            assert!(error_message(rule(invalid, &[])).contains("invalid field path"), "{invalid}");
         }
-        assert!(valid(&[taking("members.email", "members")]).is_ok());
-        assert!(valid(&[taking("members", "members")]).is_ok());
-        assert!(said(taking("owner", "members")).contains("no field inside that array"));
-        assert!(said(taking("a.b.c.d.e.f", "a.b.c.d.e")).contains("nested too deeply"));
-        let mut two = taking("members", "members");
-        two.only = [("members.type".into(), "customer".into())].into();
-        assert!(said(two.clone()).contains("as scalar values and by their fields"));
-        two.fields = [("members.type".into(), "id".into())].into();
-        assert!(said(two).contains(r#"in both "where" and "only""#));
+        assert!(validate_rules(&[take_out_rule("members.email", "members")]).is_ok());
+        assert!(validate_rules(&[take_out_rule("members", "members")]).is_ok());
+        assert!(error_message(take_out_rule("owner", "members")).contains("no field inside that array"));
+        assert!(error_message(take_out_rule("a.b.c.d.e.f", "a.b.c.d.e")).contains("nested too deeply"));
+        let mut conflicting = take_out_rule("members", "members");
+        conflicting.only = [("members.type".into(), "customer".into())].into();
+        assert!(error_message(conflicting.clone()).contains("as scalar values and by their fields"));
+        conflicting.fields = [("members.type".into(), "id".into())].into();
+        assert!(error_message(conflicting).contains(r#"in both "where" and "only""#));
     }
 }

@@ -13,9 +13,9 @@ use domicile_erasure::plain::is_same_number;
 use domicile_ledger::spelling::trim;
 
 /// The precision of Decimal128.
-const MOST_DIGITS: usize = 34;
+const MAX_DECIMAL_DIGITS: usize = 34;
 /// The byte orders in which drivers have stored UUIDs.
-const REPRESENTATIONS: [UuidRepresentation; 4] = [
+const UUID_REPRESENTATIONS: [UuidRepresentation; 4] = [
     UuidRepresentation::Standard,
     UuidRepresentation::JavaLegacy,
     UuidRepresentation::CSharpLegacy,
@@ -24,11 +24,11 @@ const REPRESENTATIONS: [UuidRepresentation; 4] = [
 
 /// Returns all BSON values that may represent an identifier.
 #[must_use]
-pub fn values(identifier: &str) -> Vec<Bson> {
-    let mut all: Vec<Bson> = Vec::new();
+pub fn candidate_values(identifier: &str) -> Vec<Bson> {
+    let mut candidates: Vec<Bson> = Vec::new();
     let mut add = |value: Bson| {
-        if !all.contains(&value) {
-            all.push(value);
+        if !candidates.contains(&value) {
+            candidates.push(value);
         }
     };
     for text in spellings(identifier) {
@@ -37,7 +37,7 @@ pub fn values(identifier: &str) -> Vec<Bson> {
     let text = trim(identifier);
     add_number(text, &mut add);
     if let Ok(uuid) = Uuid::parse_str(text) {
-        for representation in REPRESENTATIONS {
+        for representation in UUID_REPRESENTATIONS {
             add(Binary::from_uuid_with_representation(uuid, representation).into());
         }
     }
@@ -45,7 +45,7 @@ pub fn values(identifier: &str) -> Vec<Bson> {
         add(id.to_hex().into());
         add(id.into());
     }
-    all
+    candidates
 }
 
 /// Adds the identifier as an integer. One type suffices, because the server compares numbers by
@@ -53,7 +53,7 @@ pub fn values(identifier: &str) -> Vec<Bson> {
 fn add_number(text: &str, add: &mut impl FnMut(Bson)) {
     if let Ok(number) = text.parse::<i64>() {
         add(number.into());
-    } else if text.len() <= MOST_DIGITS
+    } else if text.len() <= MAX_DECIMAL_DIGITS
         && text.bytes().all(|b| b.is_ascii_digit())
         && let Ok(number) = Decimal128::from_str(text)
     {
@@ -65,33 +65,33 @@ fn add_number(text: &str, add: &mut impl FnMut(Bson)) {
 ///
 /// Returns false for values that cannot be compared here. The caller then lets the server decide.
 #[must_use]
-pub fn has(found: &Bson, wanted: &[Bson]) -> bool {
-    match found {
-        Bson::Array(several) => several.iter().any(|one| has(one, wanted)),
-        Bson::Int32(number) => wanted.contains(&Bson::Int64((*number).into())),
-        Bson::Double(number) => wanted.iter().any(|one| is_number(one, *number)),
+pub fn matches_any(actual: &Bson, candidates: &[Bson]) -> bool {
+    match actual {
+        Bson::Array(items) => items.iter().any(|item| matches_any(item, candidates)),
+        Bson::Int32(number) => candidates.contains(&Bson::Int64((*number).into())),
+        Bson::Double(number) => candidates.iter().any(|item| equals_double(item, *number)),
         Bson::Decimal128(number) => {
-            let found = number.to_string();
-            let mut numbers = wanted.iter().filter_map(|one| match one {
+            let actual = number.to_string();
+            let mut numbers = candidates.iter().filter_map(|item| match item {
                 Bson::Int64(number) => Some(number.to_string()),
                 Bson::Decimal128(number) => Some(number.to_string()),
                 _ => None,
             });
-            numbers.any(|number| is_same_number(&number, &found))
+            numbers.any(|number| is_same_number(&number, &actual))
         }
-        found => wanted.contains(found),
+        actual => candidates.contains(actual),
     }
 }
 
 /// Returns whether an integer candidate equals a double.
-fn is_number(wanted: &Bson, found: f64) -> bool {
+fn equals_double(candidate: &Bson, actual: f64) -> bool {
     // A double represents every integer up to this magnitude exactly.
-    const EXACT: i64 = 1 << 53;
-    let whole = wanted.as_i64().filter(|n| (-EXACT..=EXACT).contains(n));
-    whole.is_some_and(|n| {
+    const MAX_EXACT_INTEGER: i64 = 1 << 53;
+    let integer = candidate.as_i64().filter(|n| (-MAX_EXACT_INTEGER..=MAX_EXACT_INTEGER).contains(n));
+    integer.is_some_and(|n| {
         #[expect(clippy::cast_precision_loss, reason = "no larger than what is exact")]
-        let wanted = n as f64;
-        (wanted - found).abs() < f64::EPSILON
+        let candidate = n as f64;
+        (candidate - actual).abs() < f64::EPSILON
     })
 }
 
@@ -101,26 +101,26 @@ mod tests {
     use mongodb::bson::doc;
 
     #[test]
-    fn an_identifier_is_looked_for_as_what_it_may_be() {
-        assert_eq!(values("ada@example.org"), [Bson::from("ada@example.org")]);
-        let number = values(" 012");
+    fn expands_identifier_to_all_possible_types() {
+        assert_eq!(candidate_values("ada@example.org"), [Bson::from("ada@example.org")]);
+        let number = candidate_values(" 012");
         assert_eq!(
             number,
             [Bson::from(" 012"), Bson::from("012"), Bson::Int64(12)]
         );
-        let large = values("18446744073709551616");
+        let large = candidate_values("18446744073709551616");
         assert!(matches!(large[..], [Bson::String(_), Bson::Decimal128(_)]));
         let id = "507F1F77BCF86CD799439011";
         let parsed = ObjectId::parse_str(id).unwrap();
         let expected = [id.into(), id.to_lowercase().into(), Bson::ObjectId(parsed)];
-        assert_eq!(values(id), expected);
-        let uuid = values("550e8400-e29b-41d4-a716-446655440000");
+        assert_eq!(candidate_values(id), expected);
+        let uuid = candidate_values("550e8400-e29b-41d4-a716-446655440000");
         let binary = uuid.iter().filter(|v| matches!(v, Bson::Binary(_)));
         assert_eq!((binary.count(), uuid.len()), (4, 6));
     }
 
     #[test]
-    fn nothing_becomes_more_than_a_value() {
+    fn operators_and_patterns_stay_plain_strings() {
         for hostile in [
             "{\"$gt\": \"\"}",
             "$ne",
@@ -130,16 +130,16 @@ mod tests {
             "1e3",
             "\0",
         ] {
-            assert_eq!(values(hostile), [Bson::from(hostile)], "{hostile:?}");
+            assert_eq!(candidate_values(hostile), [Bson::from(hostile)], "{hostile:?}");
         }
     }
 
     #[test]
-    fn numbers_are_the_same_whatever_their_type() {
-        let wanted = values("12");
+    fn compares_numbers_by_value_across_types() {
+        let candidates = candidate_values("12");
         let decimal = |text: &str| Bson::Decimal128(text.parse().unwrap());
-        assert!(!has(&decimal("-12"), &wanted) && !has(&decimal("1.2"), &wanted));
-        for found in [
+        assert!(!matches_any(&decimal("-12"), &candidates) && !matches_any(&decimal("1.2"), &candidates));
+        for actual in [
             Bson::Int32(12),
             12_i64.into(),
             12.0.into(),
@@ -147,8 +147,8 @@ mod tests {
             decimal("12.0"),
             decimal("1.2E+1"),
         ] {
-            assert!(has(&found, &wanted), "{found}");
-            assert!(has(&vec![Bson::Null, found].into(), &wanted));
+            assert!(matches_any(&actual, &candidates), "{actual}");
+            assert!(matches_any(&vec![Bson::Null, actual].into(), &candidates));
         }
         let others = [
             Bson::Null,
@@ -159,12 +159,12 @@ mod tests {
             Bson::JavaScriptCode("12".into()),
         ];
         for other in others {
-            assert!(!has(&other, &wanted), "{other}");
+            assert!(!matches_any(&other, &candidates), "{other}");
         }
         // Beyond 2^53, a double cannot distinguish neighboring integers.
-        assert!(!has(
+        assert!(!matches_any(
             &9_007_199_254_740_994.0.into(),
-            &values("9007199254740995")
+            &candidate_values("9007199254740995")
         ));
     }
 }

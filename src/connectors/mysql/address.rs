@@ -11,18 +11,18 @@ use reqwest::Url;
 
 use domicile_ledger::failure::{TargetError, FailureReason};
 
-const PORT: u16 = 3306;
+const DEFAULT_PORT: u16 = 3306;
 
 /// Returns the connection options, and the default database for unqualified table names.
-pub fn options(
+pub fn parse_url(
     url: &str,
-    authority: Option<Vec<u8>>,
+    ca_cert: Option<Vec<u8>>,
     name: &str,
 ) -> Result<(Opts, String), TargetError> {
-    let unusable = |words: &str| TargetError::new(FailureReason::Credentials, words);
-    let form = "failed to parse the target's URL: expected mysql://USER:PASSWORD@HOST/DATABASE, with special characters in the password \
+    let credentials_error = |message: &str| TargetError::new(FailureReason::Credentials, message);
+    let format_error = "failed to parse the target's URL: expected mysql://USER:PASSWORD@HOST/DATABASE, with special characters in the password \
                 percent-encoded (%XX)";
-    let url = Url::parse(url.trim()).map_err(|_| unusable(form))?;
+    let url = Url::parse(url.trim()).map_err(|_| credentials_error(format_error))?;
     let decoded = |text: &str| {
         let decoded = percent_decode_str(text).decode_utf8().ok();
         decoded.map(Cow::into_owned)
@@ -36,7 +36,7 @@ pub fn options(
         decoded(url.password().unwrap_or_default()),
         url.scheme(),
     ) else {
-        return Err(unusable(form));
+        return Err(credentials_error(format_error));
     };
     let mut tls = Some(SslOpts::default());
     for (key, value) in url.query_pairs() {
@@ -47,22 +47,22 @@ pub fn options(
             }
             ("ssl-mode", "VERIFY_IDENTITY") => tls,
             _ => {
-                return Err(unusable(
+                return Err(credentials_error(
                     "the target's URL has an unsupported query parameter: only ssl-mode=VERIFY_IDENTITY (the default), \
                      ssl-mode=VERIFY_CA and ssl-mode=DISABLED are supported",
                 ));
             }
         };
     }
-    if let Some(authority) = authority {
+    if let Some(ca_cert) = ca_cert {
         tls = tls.map(|tls| {
-            let tls = tls.with_root_certs(vec![authority.into()]);
+            let tls = tls.with_root_certs(vec![ca_cert.into()]);
             tls.with_disable_built_in_roots(true)
         });
     }
     let options = OptsBuilder::default()
         .ip_or_hostname(host.trim_matches(['[', ']']))
-        .tcp_port(url.port().unwrap_or(PORT))
+        .tcp_port(url.port().unwrap_or(DEFAULT_PORT))
         .user(Some(user))
         .pass(Some(password))
         .db_name(Some(database.clone()).filter(|name| !name.is_empty()))
@@ -81,18 +81,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_url_that_says_so_goes_without_tls() {
-        let of = |url: &str| options(url, None, "t");
-        let (plain, database) = of("mysql://u:p%40ss@h/shop?ssl-mode=disabled\n").unwrap();
+    fn requires_tls_unless_url_disables_it() {
+        let parse = |url: &str| parse_url(url, None, "t");
+        let (plain, database) = parse("mysql://u:p%40ss@h/shop?ssl-mode=disabled\n").unwrap();
         assert_eq!((plain.pass(), database.as_str()), (Some("p@ss"), "shop"));
         assert!(plain.ssl_opts().is_none());
-        let (full, _) = of("mysql://u:p@[::1]:3307/shop").unwrap();
+        let (full, _) = parse("mysql://u:p@[::1]:3307/shop").unwrap();
         assert_eq!((full.ip_or_hostname(), full.tcp_port()), ("::1", 3307));
         assert!(!full.ssl_opts().unwrap().skip_domain_validation());
-        let (authority, _) = of("mysql://u:p@h?ssl-mode=VERIFY_CA").unwrap();
-        let tls = authority.ssl_opts().unwrap();
+        let (verify_ca, _) = parse("mysql://u:p@h?ssl-mode=VERIFY_CA").unwrap();
+        let tls = verify_ca.ssl_opts().unwrap();
         assert!(tls.skip_domain_validation() && !tls.accept_invalid_certs());
-        for bad in [
+        for invalid in [
             "",
             "h",
             "postgresql://u:geheim@h/d",
@@ -100,9 +100,9 @@ mod tests {
             "mysql://u:geheim@h/d?ssl-mode=PREFERRED",
             "mysql://u:geheim@h/d?require_ssl=false",
         ] {
-            let failure = of(bad).err().unwrap();
-            assert_eq!(failure.reason, FailureReason::Credentials, "{bad}");
-            assert!(!failure.detail.contains("geheim"));
+            let error = parse(invalid).err().unwrap();
+            assert_eq!(error.reason, FailureReason::Credentials, "{invalid}");
+            assert!(!error.detail.contains("geheim"));
         }
     }
 }

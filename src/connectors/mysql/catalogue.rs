@@ -7,37 +7,37 @@ use std::collections::{BTreeMap, HashMap};
 
 use mysql_async::Value;
 
-use super::columns::Kind;
+use super::columns::ColumnType;
 use domicile_api::table_name;
 use domicile_erasure::rule_graph::{KeyConstraint, OnDelete};
 
 #[derive(Clone, Debug, Default)]
-pub struct Table {
+pub struct TableInfo {
     /// The ID by which a [`KeyConstraint`] refers to this table. It is valid only within one
     /// [`Catalog`].
-    pub number: u32,
+    pub id: u32,
     /// `BASE TABLE`, `VIEW` or `SYSTEM VERSIONED`.
-    pub kind: String,
+    pub table_type: String,
     /// The storage engine.
     pub engine: String,
-    pub columns: HashMap<String, Column>,
+    pub columns: HashMap<String, ColumnInfo>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Column {
-    pub kind: Kind,
+pub struct ColumnInfo {
+    pub kind: ColumnType,
     /// The full SQL type, such as `varchar(10)`.
     pub type_name: String,
     /// The maximum length in characters, for string types.
-    pub longest: Option<usize>,
+    pub max_length: Option<usize>,
     pub nullable: bool,
     pub generated: bool,
-    pub in_key: bool,
+    pub in_primary_key: bool,
     /// Whether the column is the first column of an index other than a full-text index.
     pub indexed: bool,
 }
 
-impl Column {
+impl ColumnInfo {
     /// Returns the labels of an `ENUM` column, parsed from a type such as `enum('a','it''s')`.
     #[must_use]
     pub fn enum_labels(&self) -> Option<Vec<String>> {
@@ -60,33 +60,33 @@ impl Column {
 }
 
 /// A database name and a table name.
-pub type Name = (String, String);
+pub type QualifiedName = (String, String);
 
 /// A snapshot of the definitions of a set of tables.
 #[derive(Clone, Debug, Default)]
-pub struct Catalogue {
-    pub tables: BTreeMap<Name, Table>,
+pub struct Catalog {
+    pub tables: BTreeMap<QualifiedName, TableInfo>,
     /// The primary keys of `tables`, and the foreign keys of all tables in their databases.
     pub keys: Vec<KeyConstraint>,
 }
 
-const TABLES: &str =
+const TABLES_SQL: &str =
     "SELECT TABLE_SCHEMA, TABLE_NAME, TABLE_TYPE, ENGINE FROM information_schema.TABLES";
-const COLUMNS: &str = "SELECT TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME, DATA_TYPE, COLUMN_TYPE, CHARACTER_SET_NAME, COLLATION_NAME, \
+const COLUMNS_SQL: &str = "SELECT TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME, DATA_TYPE, COLUMN_TYPE, CHARACTER_SET_NAME, COLLATION_NAME, \
      NUMERIC_PRECISION, NUMERIC_SCALE, CHARACTER_MAXIMUM_LENGTH, IS_NULLABLE, COLUMN_KEY, GENERATION_EXPRESSION, EXTRA \
      FROM information_schema.COLUMNS";
-const KEYS: &str = "SELECT TABLE_SCHEMA, TABLE_NAME, CONSTRAINT_NAME, ORDINAL_POSITION, COLUMN_NAME, REFERENCED_TABLE_SCHEMA, \
+const KEYS_SQL: &str = "SELECT TABLE_SCHEMA, TABLE_NAME, CONSTRAINT_NAME, ORDINAL_POSITION, COLUMN_NAME, REFERENCED_TABLE_SCHEMA, \
      REFERENCED_TABLE_NAME, REFERENCED_COLUMN_NAME FROM information_schema.KEY_COLUMN_USAGE";
 /// `COLUMN_KEY` does not show whether a primary key column leads an index, because it may be a
 /// later column of the key.
-const INDEXES: &str = "SELECT TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME, SEQ_IN_INDEX, INDEX_TYPE FROM information_schema.STATISTICS";
+const INDEXES_SQL: &str = "SELECT TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME, SEQ_IN_INDEX, INDEX_TYPE FROM information_schema.STATISTICS";
 
 /// Lists the columns of all foreign keys in a database, in the format of [`KEYS_SQL`].
-pub const FOREIGN_KEYS: &str = "SELECT TABLE_SCHEMA, TABLE_NAME, CONSTRAINT_NAME, ORDINAL_POSITION, COLUMN_NAME, \
+pub const FOREIGN_KEYS_SQL: &str = "SELECT TABLE_SCHEMA, TABLE_NAME, CONSTRAINT_NAME, ORDINAL_POSITION, COLUMN_NAME, \
      REFERENCED_TABLE_SCHEMA, REFERENCED_TABLE_NAME, REFERENCED_COLUMN_NAME FROM information_schema.KEY_COLUMN_USAGE \
      WHERE TABLE_SCHEMA = ? AND REFERENCED_TABLE_NAME IS NOT NULL";
 /// Lists the `ON DELETE` actions of all foreign keys in a database.
-pub const DELETE_RULES: &str = "SELECT CONSTRAINT_SCHEMA, TABLE_NAME, CONSTRAINT_NAME, DELETE_RULE \
+pub const DELETE_RULES_SQL: &str = "SELECT CONSTRAINT_SCHEMA, TABLE_NAME, CONSTRAINT_NAME, DELETE_RULE \
      FROM information_schema.REFERENTIAL_CONSTRAINTS WHERE CONSTRAINT_SCHEMA = ?";
 
 /// The results of [`FOREIGN_KEYS_SQL`] and [`DELETE_RULES_SQL`].
@@ -103,80 +103,80 @@ pub struct ForeignKeyRows {
 ///
 /// Each table has its own `UNION ALL` branch, so that the server opens only that table.
 #[must_use]
-pub fn questions(names: &[Name]) -> ([String; 4], Vec<Value>) {
-    let questions = [TABLES, COLUMNS, KEYS, INDEXES].map(|question| {
-        let one = format!("{question} WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ?");
-        vec![one; names.len()].join(" UNION ALL ")
+pub fn catalog_queries(names: &[QualifiedName]) -> ([String; 4], Vec<Value>) {
+    let queries = [TABLES_SQL, COLUMNS_SQL, KEYS_SQL, INDEXES_SQL].map(|query| {
+        let branch = format!("{query} WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ?");
+        vec![branch; names.len()].join(" UNION ALL ")
     });
     let names = names.iter().flat_map(|(schema, table)| [schema, table]);
-    (questions, names.map(Value::from).collect())
+    (queries, names.map(Value::from).collect())
 }
 
-impl Catalogue {
+impl Catalog {
     /// Builds the catalog from the query results. Table names are compared again, because the
     /// server may have ignored their case.
     #[must_use]
     pub fn new(
-        names: &[Name],
+        names: &[QualifiedName],
         [tables, columns, keys, indexes]: [&[Vec<Value>]; 4],
         foreign_keys: &ForeignKeyRows,
         database: &str,
     ) -> Self {
-        let mut seen = Self::default();
-        let mut numbers: HashMap<Name, u32> = HashMap::new();
-        let mut number = |name: Name| {
-            let next = u32::try_from(numbers.len()).unwrap_or(u32::MAX);
-            *numbers.entry(name).or_insert(next)
+        let mut catalog = Self::default();
+        let mut table_ids: HashMap<QualifiedName, u32> = HashMap::new();
+        let mut table_id = |name: QualifiedName| {
+            let next = u32::try_from(table_ids.len()).unwrap_or(u32::MAX);
+            *table_ids.entry(name).or_insert(next)
         };
         for row in tables {
-            let name = (text(row, 0), text(row, 1));
+            let name = (text_at(row, 0), text_at(row, 1));
             if names.contains(&name) {
-                let table = Table {
-                    number: number(name.clone()),
-                    kind: text(row, 2),
-                    engine: text(row, 3),
+                let table = TableInfo {
+                    id: table_id(name.clone()),
+                    table_type: text_at(row, 2),
+                    engine: text_at(row, 3),
                     columns: HashMap::new(),
                 };
-                seen.tables.insert(name, table);
+                catalog.tables.insert(name, table);
             }
         }
-        let mut auto_increment: HashMap<Name, String> = HashMap::new();
+        let mut auto_increment: HashMap<QualifiedName, String> = HashMap::new();
         for row in columns {
-            if text(row, 13).to_lowercase().contains("auto_increment") {
-                auto_increment.insert((text(row, 0), text(row, 1)), text(row, 2));
+            if text_at(row, 13).to_lowercase().contains("auto_increment") {
+                auto_increment.insert((text_at(row, 0), text_at(row, 1)), text_at(row, 2));
             }
-            if let Some(table) = seen.tables.get_mut(&(text(row, 0), text(row, 1))) {
-                table.columns.insert(text(row, 2), column(row));
+            if let Some(table) = catalog.tables.get_mut(&(text_at(row, 0), text_at(row, 1))) {
+                table.columns.insert(text_at(row, 2), parse_column(row));
             }
         }
         for row in indexes {
-            let table = seen.tables.get_mut(&(text(row, 0), text(row, 1)));
-            let column = table.and_then(|table| table.columns.get_mut(&text(row, 2)));
+            let table = catalog.tables.get_mut(&(text_at(row, 0), text_at(row, 1)));
+            let column = table.and_then(|table| table.columns.get_mut(&text_at(row, 2)));
             if let Some(column) = column {
-                column.indexed |= count(row, 3) == Some(1) && text(row, 4) != "FULLTEXT";
+                column.indexed |= u64_at(row, 3) == Some(1) && text_at(row, 4) != "FULLTEXT";
             }
         }
         // Key columns by table and constraint name. Each part is an ordinal position, a column and
         // the referenced column.
-        type Part = (u64, String, String);
-        let mut by_name: BTreeMap<(Name, String), (Name, Vec<Part>)> = BTreeMap::new();
-        let is_read = |row: &&Vec<Value>| seen.tables.contains_key(&(text(row, 0), text(row, 1)));
-        let of_other_tables = foreign_keys.columns.iter().filter(|row| !is_read(row));
-        for row in keys.iter().filter(is_read).chain(of_other_tables) {
-            let (name, constraint) = ((text(row, 0), text(row, 1)), text(row, 2));
-            let refers_to = (text(row, 5), text(row, 6));
+        type KeyPart = (u64, String, String);
+        let mut constraints: BTreeMap<(QualifiedName, String), (QualifiedName, Vec<KeyPart>)> = BTreeMap::new();
+        let is_requested = |row: &&Vec<Value>| catalog.tables.contains_key(&(text_at(row, 0), text_at(row, 1)));
+        let other_foreign_keys = foreign_keys.columns.iter().filter(|row| !is_requested(row));
+        for row in keys.iter().filter(is_requested).chain(other_foreign_keys) {
+            let (name, constraint) = ((text_at(row, 0), text_at(row, 1)), text_at(row, 2));
+            let refers_to = (text_at(row, 5), text_at(row, 6));
             if constraint == "PRIMARY" || !refers_to.1.is_empty() {
-                let (_, parts) = by_name
+                let (_, parts) = constraints
                     .entry((name, constraint))
                     .or_insert_with(|| (refers_to, Vec::new()));
-                parts.push((count(row, 3).unwrap_or(0), text(row, 4), text(row, 7)));
+                parts.push((u64_at(row, 3).unwrap_or(0), text_at(row, 4), text_at(row, 7)));
             }
         }
         let delete_rules = foreign_keys.delete_rules.iter();
         let delete_rules =
-            delete_rules.map(|row| (((text(row, 0), text(row, 1)), text(row, 2)), text(row, 3)));
-        let delete_rules: BTreeMap<(Name, String), String> = delete_rules.collect();
-        for (constraint, (other, mut parts)) in by_name {
+            delete_rules.map(|row| (((text_at(row, 0), text_at(row, 1)), text_at(row, 2)), text_at(row, 3)));
+        let delete_rules: BTreeMap<(QualifiedName, String), String> = delete_rules.collect();
+        for (constraint, (parent, mut parts)) in constraints {
             let on_delete = match delete_rules.get(&constraint).map(String::as_str) {
                 Some("CASCADE") => OnDelete::Cascade,
                 Some("SET NULL" | "SET DEFAULT") => OnDelete::Unlink,
@@ -186,72 +186,72 @@ impl Catalogue {
             parts.sort_unstable();
             let referenced = parts.iter().map(|(_, _, column)| column.clone()).collect();
             let columns: Vec<String> = parts.into_iter().map(|(_, column, _)| column).collect();
-            let numbered = auto_increment.get(&name).filter(|c| columns.contains(c));
-            seen.keys.push(KeyConstraint {
-                auto_increment: Vec::from_iter(numbered.cloned()),
+            let auto_increment_column = auto_increment.get(&name).filter(|c| columns.contains(c));
+            catalog.keys.push(KeyConstraint {
+                auto_increment: Vec::from_iter(auto_increment_column.cloned()),
                 table_name: table_name::join(database, &name.0, &name.1),
-                parent_name: table_name::join(database, &other.0, &other.1),
+                parent_name: table_name::join(database, &parent.0, &parent.1),
                 on_delete,
-                table: number(name),
+                table: table_id(name),
                 columns,
-                refers_to: (!other.1.is_empty()).then(|| (number(other), referenced)),
+                refers_to: (!parent.1.is_empty()).then(|| (table_id(parent), referenced)),
                 ..KeyConstraint::default()
             });
         }
-        seen
+        catalog
     }
 }
 
-fn column(row: &[Value]) -> Column {
-    let (data_type, type_name) = (text(row, 3).to_lowercase(), text(row, 4));
-    let (charset, collation) = (text(row, 5), text(row, 6));
-    let digits = |at| count(row, at).and_then(|n| usize::try_from(n).ok());
+fn parse_column(row: &[Value]) -> ColumnInfo {
+    let (data_type, type_name) = (text_at(row, 3).to_lowercase(), text_at(row, 4));
+    let (charset, collation) = (text_at(row, 5), text_at(row, 6));
+    let digits = |index| u64_at(row, index).and_then(|n| usize::try_from(n).ok());
     // Character set and collation names are interpolated into SQL.
-    let is_name = |name: &str| {
+    let is_safe_name = |name: &str| {
         !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_')
     };
     let kind = match data_type.as_str() {
-        "tinyint" | "smallint" | "mediumint" | "int" | "bigint" => Kind::Integer {
+        "tinyint" | "smallint" | "mediumint" | "int" | "bigint" => ColumnType::Integer {
             unsigned: type_name.contains("unsigned"),
         },
         "decimal" => match (digits(7), digits(8)) {
-            (Some(digits), Some(scale)) if scale <= digits => Kind::Decimal { digits, scale },
-            _ => Kind::Other,
+            (Some(digits), Some(scale)) if scale <= digits => ColumnType::Decimal { digits, scale },
+            _ => ColumnType::Other,
         },
         "char" | "varchar" | "tinytext" | "text" | "mediumtext" | "longtext" | "enum"
-            if is_name(&charset) && is_name(&collation) =>
+            if is_safe_name(&charset) && is_safe_name(&collation) =>
         {
-            Kind::Text { charset, collation }
+            ColumnType::Text { charset, collation }
         }
-        "uuid" => Kind::Uuid,
-        "binary" if type_name == "binary(16)" => Kind::UuidBytes,
-        "binary" | "varbinary" | "tinyblob" | "blob" | "mediumblob" | "longblob" => Kind::Bytes,
-        "date" | "datetime" | "timestamp" | "time" | "year" => Kind::Time,
-        _ => Kind::Other,
+        "uuid" => ColumnType::Uuid,
+        "binary" if type_name == "binary(16)" => ColumnType::UuidBytes,
+        "binary" | "varbinary" | "tinyblob" | "blob" | "mediumblob" | "longblob" => ColumnType::Bytes,
+        "date" | "datetime" | "timestamp" | "time" | "year" => ColumnType::Temporal,
+        _ => ColumnType::Other,
     };
-    Column {
-        longest: digits(9).filter(|_| data_type != "enum"),
+    ColumnInfo {
+        max_length: digits(9).filter(|_| data_type != "enum"),
         kind,
         type_name,
-        nullable: text(row, 10) == "YES",
-        generated: !text(row, 12).is_empty(),
-        in_key: text(row, 11) == "PRI",
+        nullable: text_at(row, 10) == "YES",
+        generated: !text_at(row, 12).is_empty(),
+        in_primary_key: text_at(row, 11) == "PRI",
         indexed: false,
     }
 }
 
 /// Returns a field of a row as a string, which is empty for NULL.
-pub fn text(row: &[Value], at: usize) -> String {
-    match row.get(at) {
+pub fn text_at(row: &[Value], index: usize) -> String {
+    match row.get(index) {
         Some(Value::Bytes(bytes)) => String::from_utf8_lossy(bytes).into_owned(),
         _ => String::new(),
     }
 }
 
-fn count(row: &[Value], at: usize) -> Option<u64> {
-    match row.get(at)? {
+fn u64_at(row: &[Value], index: usize) -> Option<u64> {
+    match row.get(index)? {
         Value::Int(n) => u64::try_from(*n).ok(),
         Value::UInt(n) => Some(*n),
-        _ => text(row, at).parse().ok(),
+        _ => text_at(row, index).parse().ok(),
     }
 }

@@ -12,14 +12,14 @@ use jiff::Timestamp;
 use mysql_async::{Row, Value};
 use serde_json::{Map, json};
 
-use super::clearing::{Clear, Piece};
-use super::columns::{Kind, filled};
-use super::connection::Connection;
-use super::fault::late;
-use super::finding::{Asked, row_name, searches};
-use super::rules::{Rule, order};
+use super::clearing::{ClearedColumn, SqlFragment};
+use super::columns::{ColumnType, pad_in_list};
+use super::connection::MySqlConnection;
+use super::fault::timeout_error;
+use super::finding::{SearchCriteria, row_key_string, rule_queries};
+use super::rules::{ResolvedRule, erasure_order};
 use super::shared_rows::Locking;
-use super::{BATCH, MySql, quote};
+use super::{MAX_BATCH_SIZE, MySqlConnector, quote_identifier};
 use domicile_erasure::connector::{SubjectResults, Subject};
 use domicile_erasure::halving::{ConnectorError, BatchBisection, BatchItem};
 use domicile_erasure::joins::SHARED_ROWS_KEPT_KEY;
@@ -28,371 +28,371 @@ use domicile_ledger::model::{Evidence, Identifiers};
 
 /// Maximum number of rows held in memory. A table with more matching rows is erased in several
 /// rounds.
-const MOST_ROWS: usize = 20_000;
-const AT_ONCE: usize = 512;
+const MAX_ROWS_IN_MEMORY: usize = 20_000;
+const MAX_ROWS_PER_STATEMENT: usize = 512;
 /// The evidence key for the server's identity.
-pub(super) const SERVER: &str = "server";
+pub(super) const SERVER_KEY: &str = "server";
 /// The evidence key for the commit time.
-pub(super) const ERASED_AT: &str = "erasedAt";
+pub(super) const ERASED_AT_KEY: &str = "erasedAt";
 
 /// A row that belongs to at least one data subject of the batch.
-struct Hit {
+struct MatchedRow {
     /// The values of the primary key.
     key: Vec<Value>,
     /// The pairs of rule index and data subject index that matched the row.
-    by: BTreeSet<(usize, usize)>,
+    matched_by: BTreeSet<(usize, usize)>,
 }
 
 /// Matched rows, by their primary key as a string.
-type Found = HashMap<String, Hit>;
+type MatchedRows = HashMap<String, MatchedRow>;
 
 /// The number of erased rows, by rule index and data subject index.
-type Counts = HashMap<(usize, usize), u64>;
+type RowCounts = HashMap<(usize, usize), u64>;
 
-impl MySql {
-    pub(super) async fn erase_all(
+impl MySqlConnector {
+    pub(super) async fn erase_subjects(
         &self,
         subjects: &[Subject<'_>],
     ) -> Result<SubjectResults<Evidence>, TargetError> {
-        let (people, answers) = self.people(subjects);
-        let mut halving = BatchBisection::new(&people, answers, BATCH, &self.limits);
-        while let Some((batch, lock)) = halving.next_batch() {
-            let mut slot = self.eraser.lock().await;
-            let erased = loop {
-                let taken = self.take(&mut slot, "domicile-rights-eraser").await;
-                let (mut connection, kept) = match taken {
-                    Ok(taken) => taken,
-                    Err(fault) => break Err(fault),
+        let (valid_subjects, results) = self.partition_subjects(subjects);
+        let mut bisection = BatchBisection::new(&valid_subjects, results, MAX_BATCH_SIZE, &self.limits);
+        while let Some((batch, lock_timeout)) = bisection.next_batch() {
+            let mut slot = self.erase_connection.lock().await;
+            let result = loop {
+                let acquired = self.acquire_connection(&mut slot, "domicile-rights-eraser").await;
+                let (mut connection, reused) = match acquired {
+                    Ok(acquired) => acquired,
+                    Err(error) => break Err(error),
                 };
-                let erased = Box::pin(self.erase_batch(&mut connection, batch, lock)).await;
-                let fault = erased.as_ref().err();
-                if !self.put(&mut slot, (connection, kept), fault).await {
-                    break erased;
+                let result = Box::pin(self.erase_batch(&mut connection, batch, lock_timeout)).await;
+                let error = result.as_ref().err();
+                if !self.release_connection(&mut slot, (connection, reused), error).await {
+                    break result;
                 }
             };
             drop(slot);
-            halving.record_result(batch, erased)?;
+            bisection.record_result(batch, result)?;
         }
-        Ok(halving.into_results())
+        Ok(bisection.into_results())
     }
 
     /// Erases a batch of data subjects from all tables in one transaction.
     async fn erase_batch(
         &self,
-        connection: &mut Connection,
-        people: &[BatchItem<'_>],
-        lock: std::time::Duration,
+        connection: &mut MySqlConnection,
+        batch: &[BatchItem<'_>],
+        lock_timeout: std::time::Duration,
     ) -> Result<Vec<Evidence>, ConnectorError> {
-        let server = connection.server().await?;
-        server.refuse_replica().map_err(ConnectorError::for_batch)?;
-        connection.begin(&server, lock).await?;
-        let (rules, seen) = self.look(connection).await?;
-        let mut asked = Asked::new(&rules, people);
+        let variables = connection.server_variables().await?;
+        variables.ensure_primary().map_err(ConnectorError::for_batch)?;
+        connection.begin_transaction(&variables, lock_timeout).await?;
+        let (rules, catalog) = self.load_rules(connection).await?;
+        let mut criteria = SearchCriteria::new(&rules, batch);
         let shared = self
-            .collect_unshared_rows(connection, &rules, &mut asked, Locking::ForUpdate)
+            .collect_unshared_rows(connection, &rules, &mut criteria, Locking::ForUpdate)
             .await?;
-        let mut counts = Counts::new();
-        for places in order(&rules, &seen) {
-            let table = places.first().and_then(|at| rules.get(*at));
-            let itself = table.map(|rule| rule.number);
-            let refers = |key: &domicile_erasure::rule_graph::KeyConstraint| {
-                let to = key.refers_to.as_ref().map(|(table, _)| *table);
-                Some(key.table) == itself && to == itself
+        let mut counts = RowCounts::new();
+        for rule_indexes in erasure_order(&rules, &catalog) {
+            let table = rule_indexes.first().and_then(|at| rules.get(*at));
+            let table_id = table.map(|rule| rule.table_id);
+            let is_self_reference = |key: &domicile_erasure::rule_graph::KeyConstraint| {
+                let parent_id = key.refers_to.as_ref().map(|(table, _)| *table);
+                Some(key.table) == table_id && parent_id == table_id
             };
-            let table = Table {
+            let table = TableEraser {
                 rules: &rules,
-                places: &places,
-                asked: &asked,
-                refers_to_itself: seen.keys.iter().any(refers),
+                rule_indexes: &rule_indexes,
+                criteria: &criteria,
+                self_referencing: catalog.keys.iter().any(is_self_reference),
             };
             self.erase_table(connection, &table, &mut counts).await?;
         }
-        let committed = connection.run("COMMIT", "commit the erasure").await;
-        committed.map_err(|fault| {
-            if fault.connection_broken {
-                fault.mark_maybe_applied()
+        let committed = connection.execute("COMMIT", "commit the erasure").await;
+        committed.map_err(|error| {
+            if error.connection_broken {
+                error.mark_maybe_applied()
             } else {
-                fault
+                error
             }
         })?;
-        Ok(evidence(
+        Ok(build_evidence(
             &rules,
-            &asked,
-            people,
+            &criteria,
+            batch,
             &counts,
             &shared,
-            &server.id(),
+            &variables.id(),
         ))
     }
 
     async fn erase_table(
         &self,
-        connection: &mut Connection,
-        table: &Table<'_>,
-        counts: &mut Counts,
+        connection: &mut MySqlConnection,
+        table: &TableEraser<'_>,
+        counts: &mut RowCounts,
     ) -> Result<(), ConnectorError> {
-        let Some(rule) = table.places.first().and_then(|at| table.rules.get(*at)) else {
+        let Some(rule) = table.rule_indexes.first().and_then(|at| table.rules.get(*at)) else {
             return Ok(());
         };
-        let doing = format!("erase from {}", rule.name);
-        let begun = Instant::now();
+        let action = format!("erase from {}", rule.name);
+        let start = Instant::now();
         loop {
-            let (found, full) = table
-                .find(connection, rule, self.patience(), &doing)
+            let (matched, truncated) = table
+                .lock_matching_rows(connection, rule, self.query_timeout(), &action)
                 .await?;
-            if full && table.depends_on_order() {
-                let words = format!(
-                    "failed to erase from {}: one batch of data subjects has more than {MOST_ROWS} rows in the table. This limit applies \
+            if truncated && table.needs_single_pass() {
+                let message = format!(
+                    "failed to erase from {}: one batch of data subjects has more than {MAX_ROWS_IN_MEMORY} rows in the table. This limit applies \
                      because the table has several rules and at least one of them sets clearColumns. Erase these rows manually",
                     rule.name
                 );
-                return Err(ConnectorError::for_subject(TargetError::new(FailureReason::Refused, words)));
+                return Err(ConnectorError::for_subject(TargetError::new(FailureReason::Refused, message)));
             }
-            for Change { sql, keys, most } in table.changes(rule, &found) {
-                let changed = connection.change(&sql, keys, self.patience(), &doing);
-                if changed.await? > most {
-                    let words = format!(
+            for WriteStatement { sql, parameters, max_rows } in table.write_statements(rule, &matched) {
+                let affected = connection.execute_dml(&sql, parameters, self.query_timeout(), &action);
+                if affected.await? > max_rows {
+                    let message = format!(
                         "the erasure from {} was rolled back because it affected more rows than were matched: the database user cannot \
                          see the whole primary key. Grant SELECT on the table instead of on individual columns",
                         rule.name
                     );
-                    return Err(ConnectorError::for_batch(TargetError::new(FailureReason::Refused, words)));
+                    return Err(ConnectorError::for_batch(TargetError::new(FailureReason::Refused, message)));
                 }
             }
-            for hit in found.values() {
-                for one in &hit.by {
-                    *counts.entry(*one).or_default() += 1;
+            for matched_row in matched.values() {
+                for rule_and_subject in &matched_row.matched_by {
+                    *counts.entry(*rule_and_subject).or_default() += 1;
                 }
             }
-            if !full {
+            if !truncated {
                 return Ok(());
             }
-            if begun.elapsed() > self.limits.operation {
-                return Err(late(&doing, self.limits.operation));
+            if start.elapsed() > self.limits.operation {
+                return Err(timeout_error(&action, self.limits.operation));
             }
         }
     }
 }
 
 /// An `UPDATE` or `DELETE` statement.
-struct Change {
+struct WriteStatement {
     sql: String,
-    keys: Vec<Value>,
+    parameters: Vec<Value>,
     /// The number of rows that the statement addresses. More affected rows abort the erasure.
-    most: u64,
+    max_rows: u64,
 }
 
 /// The inputs for erasing a batch from one table.
-struct Table<'r> {
-    rules: &'r [Rule],
+struct TableEraser<'r> {
+    rules: &'r [ResolvedRule],
     /// The indexes of this table's rules in `rules`.
-    places: &'r [usize],
-    asked: &'r Asked,
-    refers_to_itself: bool,
+    rule_indexes: &'r [usize],
+    criteria: &'r SearchCriteria,
+    self_referencing: bool,
 }
 
-impl<'r> Table<'r> {
-    fn own(&self) -> impl Iterator<Item = (usize, &'r Rule)> {
+impl<'r> TableEraser<'r> {
+    fn table_rules(&self) -> impl Iterator<Item = (usize, &'r ResolvedRule)> {
         let rules = self.rules;
-        let own = self.places.iter();
-        own.filter_map(move |at| Some((*at, rules.get(*at)?)))
+        let indexes = self.rule_indexes.iter();
+        indexes.filter_map(move |at| Some((*at, rules.get(*at)?)))
     }
 
     /// Returns whether all rules must match a row before it is modified, because clearing a column
     /// could hide it from another rule.
-    fn depends_on_order(&self) -> bool {
-        self.places.len() > 1 && self.own().any(|(_, rule)| !rule.clears.is_empty())
+    fn needs_single_pass(&self) -> bool {
+        self.rule_indexes.len() > 1 && self.table_rules().any(|(_, rule)| !rule.cleared_columns.is_empty())
     }
 
     /// Finds and locks the matching rows. Also returns whether the result may be truncated at
     /// `MAX_ROWS_IN_MEMORY`.
-    async fn find(
+    async fn lock_matching_rows(
         &self,
-        connection: &mut Connection,
-        rule: &Rule,
-        patience: std::time::Duration,
-        doing: &str,
-    ) -> Result<(Found, bool), ConnectorError> {
-        let key = rule.selected_key("t0");
-        let (mut found, mut full) = (Found::new(), false);
-        for (at, rule) in self.own() {
-            for search in searches(self.rules, self.asked, at) {
-                let (sql, parameters) = search.select(&key, &rule.clears);
-                let mut only = vec![(String::new(), Vec::new())];
-                if !search.has_index() {
+        connection: &mut MySqlConnection,
+        rule: &ResolvedRule,
+        timeout: std::time::Duration,
+        action: &str,
+    ) -> Result<(MatchedRows, bool), ConnectorError> {
+        let key = rule.key_expressions("t0");
+        let (mut matched, mut truncated) = (MatchedRows::new(), false);
+        for (at, rule) in self.table_rules() {
+            for search in rule_queries(self.rules, self.criteria, at) {
+                let (sql, parameters) = search.to_sql(&key, &rule.cleared_columns);
+                let mut key_filters = vec![(String::new(), Vec::new())];
+                if !search.is_indexed() {
                     // A locking full table scan would wait for every row lock in the table, so find
                     // the keys without locking first.
                     let mut rows: Vec<Vec<Value>> = Vec::new();
-                    let take = |row: Row| {
+                    let on_row = |row: Row| {
                         let mut row = row.unwrap();
-                        let found_by = row.split_off(key.len());
-                        if !search.people(&found_by).is_empty() {
+                        let match_values = row.split_off(key.len());
+                        if !search.owners(&match_values).is_empty() {
                             rows.push(row);
                         }
-                        rows.len() < MOST_ROWS
+                        rows.len() < MAX_ROWS_IN_MEMORY
                     };
                     let (sql, parameters) = (format!("SELECT {sql}"), parameters.clone());
                     connection
-                        .each(&sql, parameters, patience, doing, take)
+                        .for_each_row(&sql, parameters, timeout, action, on_row)
                         .await?;
-                    full |= rows.len() >= MOST_ROWS;
+                    truncated |= rows.len() >= MAX_ROWS_IN_MEMORY;
                     let rows: Vec<&[Value]> = rows.iter().map(Vec::as_slice).collect();
-                    let some = rows.chunks(AT_ONCE);
-                    let some = some.map(|rows| these(&rule.key, rows, "t0."));
-                    only = some.map(|(w, k)| (format!(" AND ({w})"), k)).collect();
+                    let chunks = rows.chunks(MAX_ROWS_PER_STATEMENT);
+                    let chunks = chunks.map(|rows| primary_key_condition(&rule.primary_key, rows, "t0."));
+                    key_filters = chunks.map(|(w, k)| (format!(" AND ({w})"), k)).collect();
                 }
-                for (which, keys) in only {
-                    let take = |row: Row| {
+                for (key_condition, keys) in key_filters {
+                    let on_row = |row: Row| {
                         let mut row = row.unwrap();
-                        let found_by = row.split_off(key.len());
-                        let people = search.people(&found_by);
-                        if !people.is_empty() {
-                            let hit = found.entry(row_name(&row)).or_insert_with(|| Hit {
+                        let match_values = row.split_off(key.len());
+                        let owners = search.owners(&match_values);
+                        if !owners.is_empty() {
+                            let matched_row = matched.entry(row_key_string(&row)).or_insert_with(|| MatchedRow {
                                 key: row,
-                                by: BTreeSet::new(),
+                                matched_by: BTreeSet::new(),
                             });
-                            hit.by.extend(people.into_iter().map(|person| (at, person)));
+                            matched_row.matched_by.extend(owners.into_iter().map(|subject_index| (at, subject_index)));
                         }
-                        found.len() < MOST_ROWS
+                        matched.len() < MAX_ROWS_IN_MEMORY
                     };
-                    let sql = format!("SELECT {sql}{which} FOR UPDATE");
+                    let sql = format!("SELECT {sql}{key_condition} FOR UPDATE");
                     let parameters = [parameters.clone(), keys].concat();
                     connection
-                        .each(&sql, parameters, patience, doing, take)
+                        .for_each_row(&sql, parameters, timeout, action, on_row)
                         .await?;
                 }
             }
         }
-        full |= found.len() >= MOST_ROWS;
-        Ok((found, full))
+        truncated |= matched.len() >= MAX_ROWS_IN_MEMORY;
+        Ok((matched, truncated))
     }
 
     /// Returns the statements that erase the matched rows. Updates come before deletes, so that
     /// rows that reference each other can be deleted.
-    fn changes(&self, rule: &Rule, found: &Found) -> Vec<Change> {
-        let clearing = |at: usize| self.rules.get(at).map_or(&[][..], |r| r.clears.as_slice());
+    fn write_statements(&self, rule: &ResolvedRule, matched: &MatchedRows) -> Vec<WriteStatement> {
+        let cleared_columns = |at: usize| self.rules.get(at).map_or(&[][..], |r| r.cleared_columns.as_slice());
         let mut cleared: BTreeMap<Vec<usize>, Vec<&[Value]>> = BTreeMap::new();
         let mut deleted: Vec<&[Value]> = Vec::new();
-        for Hit { key, by } in found.values() {
-            let by: BTreeSet<usize> = by.iter().map(|(at, _)| *at).collect();
-            if by.iter().any(|at| clearing(*at).is_empty()) {
+        for MatchedRow { key, matched_by } in matched.values() {
+            let matched_by: BTreeSet<usize> = matched_by.iter().map(|(at, _)| *at).collect();
+            if matched_by.iter().any(|at| cleared_columns(*at).is_empty()) {
                 deleted.push(key);
             }
-            let by: Vec<usize> = by
+            let matched_by: Vec<usize> = matched_by
                 .into_iter()
-                .filter(|at| !clearing(*at).is_empty())
+                .filter(|at| !cleared_columns(*at).is_empty())
                 .collect();
-            if !by.is_empty() {
-                cleared.entry(by).or_default().push(key);
+            if !matched_by.is_empty() {
+                cleared.entry(matched_by).or_default().push(key);
             }
         }
-        let mut changes = Vec::new();
-        let names: Vec<String> = rule.key.iter().map(|(name, _)| quote(name)).collect();
-        for (by, rows) in &cleared {
-            let mut clears: Vec<&Clear> = Vec::new();
-            for clear in by.iter().flat_map(|at| clearing(*at)) {
+        let mut statements = Vec::new();
+        let key_columns: Vec<String> = rule.primary_key.iter().map(|(name, _)| quote_identifier(name)).collect();
+        for (matched_by, rows) in &cleared {
+            let mut clears: Vec<&ClearedColumn> = Vec::new();
+            for clear in matched_by.iter().flat_map(|at| cleared_columns(*at)) {
                 // All rules write the same value to a given column.
                 if clears.iter().all(|c| c.column != clear.column) {
                     clears.push(clear);
                 }
             }
             let salt = format!("{:032x}", rand::random::<u128>());
-            let (set, values): (Vec<String>, Vec<Vec<Value>>) =
-                clears.iter().map(|clear| clear.set(&names, &salt)).unzip();
-            let (set, values): (String, Vec<Value>) =
-                (set.join(", "), values.into_iter().flatten().collect());
-            for rows in rows.chunks(AT_ONCE) {
-                let (which, keys) = these(&rule.key, rows, "");
-                changes.push(Change {
-                    sql: format!("UPDATE {} SET {set} WHERE {which}", rule.table),
-                    keys: [values.clone(), keys].concat(),
-                    most: rows.len() as u64,
+            let (assignments, values): (Vec<String>, Vec<Vec<Value>>) =
+                clears.iter().map(|clear| clear.assignment(&key_columns, &salt)).unzip();
+            let (assignments, values): (String, Vec<Value>) =
+                (assignments.join(", "), values.into_iter().flatten().collect());
+            for rows in rows.chunks(MAX_ROWS_PER_STATEMENT) {
+                let (key_condition, keys) = primary_key_condition(&rule.primary_key, rows, "");
+                statements.push(WriteStatement {
+                    sql: format!("UPDATE {} SET {assignments} WHERE {key_condition}", rule.quoted_table),
+                    parameters: [values.clone(), keys].concat(),
+                    max_rows: rows.len() as u64,
                 });
             }
         }
         // The server checks foreign keys row by row. A later row usually references an earlier one,
         // so delete in descending key order.
-        let order = if self.refers_to_itself {
-            format!(" ORDER BY {} DESC", names.join(" DESC, "))
+        let order = if self.self_referencing {
+            format!(" ORDER BY {} DESC", key_columns.join(" DESC, "))
         } else {
             String::new()
         };
-        for rows in deleted.chunks(AT_ONCE) {
-            let (which, keys) = these(&rule.key, rows, "");
-            changes.push(Change {
-                sql: format!("DELETE FROM {} WHERE {which}{order}", rule.table),
-                keys,
-                most: rows.len() as u64,
+        for rows in deleted.chunks(MAX_ROWS_PER_STATEMENT) {
+            let (key_condition, keys) = primary_key_condition(&rule.primary_key, rows, "");
+            statements.push(WriteStatement {
+                sql: format!("DELETE FROM {} WHERE {key_condition}{order}", rule.quoted_table),
+                parameters: keys,
+                max_rows: rows.len() as u64,
             });
         }
-        changes
+        statements
     }
 }
 
 /// Returns a condition that selects `rows` by primary key. `prefix` is prepended to each column
 /// name.
-pub(super) fn these(key: &[(String, Kind)], rows: &[&[Value]], table: &str) -> Piece {
-    let rows = filled(rows);
-    let quote = |name: &str| format!("{table}{}", quote(name));
+pub(super) fn primary_key_condition(key: &[(String, ColumnType)], rows: &[&[Value]], prefix: &str) -> SqlFragment {
+    let rows = pad_in_list(rows);
+    let quote = |name: &str| format!("{prefix}{}", quote_identifier(name));
     let values = rows.iter().flat_map(|row| row.iter().cloned()).collect();
     let sql = if let [(name, kind)] = key {
         let placeholders = vec![kind.placeholder(); rows.len()];
         format!("{} IN ({})", quote(name), placeholders.join(", "))
     } else {
-        let same = key
+        let equalities = key
             .iter()
             .map(|(name, kind)| format!("{} = {}", quote(name), kind.placeholder()));
-        let same = format!("({})", same.collect::<Vec<_>>().join(" AND "));
-        vec![same; rows.len()].join(" OR ")
+        let equalities = format!("({})", equalities.collect::<Vec<_>>().join(" AND "));
+        vec![equalities; rows.len()].join(" OR ")
     };
     (sql, values)
 }
 
-fn evidence(
-    rules: &[Rule],
-    asked: &Asked,
-    people: &[BatchItem<'_>],
-    counts: &Counts,
+fn build_evidence(
+    rules: &[ResolvedRule],
+    criteria: &SearchCriteria,
+    batch: &[BatchItem<'_>],
+    counts: &RowCounts,
     shared: &BTreeSet<(usize, usize)>,
-    server: &str,
+    server_id: &str,
 ) -> Vec<Evidence> {
     // A batch can contain the same data subject twice. The rows then count as found for both
     // requests.
     let found: BTreeSet<&Identifiers> = counts
         .keys()
-        .filter_map(|(_, person)| people.get(*person))
-        .map(|person| person.subject.identifiers)
+        .filter_map(|(_, subject)| batch.get(*subject))
+        .map(|subject| subject.subject.identifiers)
         .collect();
     let at = Timestamp::now();
-    let each = people.iter().enumerate().map(|(number, person)| {
+    let per_subject = batch.iter().enumerate().map(|(subject_index, subject)| {
         let mut rows: Map<String, serde_json::Value> = Map::new();
-        let mut cant: BTreeSet<&str> = BTreeSet::new();
+        let mut cannot_hold: BTreeSet<&str> = BTreeSet::new();
         for (at, rule) in rules.iter().enumerate() {
-            let gone = counts.get(&(at, number)).copied().unwrap_or(0);
-            let before = rows.get(&rule.name).and_then(serde_json::Value::as_u64);
-            rows.insert(rule.name.clone(), json!(before.unwrap_or(0) + gone));
-            if asked.cant_hold(at, number) {
-                cant.insert(&rule.name);
+            let erased = counts.get(&(at, subject_index)).copied().unwrap_or(0);
+            let previous = rows.get(&rule.name).and_then(serde_json::Value::as_u64);
+            rows.insert(rule.name.clone(), json!(previous.unwrap_or(0) + erased));
+            if criteria.is_unrepresentable(at, subject_index) {
+                cannot_hold.insert(&rule.name);
             }
         }
-        let mut said = Map::new();
-        let found = found.contains(person.subject.identifiers);
-        said.insert(Evidence::FOUND.into(), json!(found));
-        said.insert("rows".into(), rows.into());
-        said.insert(SERVER.into(), json!(server));
-        said.insert(ERASED_AT.into(), json!(at));
-        let shared = shared.iter().filter(|(_, person)| *person == number);
+        let mut evidence = Map::new();
+        let found = found.contains(subject.subject.identifiers);
+        evidence.insert(Evidence::FOUND.into(), json!(found));
+        evidence.insert("rows".into(), rows.into());
+        evidence.insert(SERVER_KEY.into(), json!(server_id));
+        evidence.insert(ERASED_AT_KEY.into(), json!(at));
+        let shared = shared.iter().filter(|(_, subject)| *subject == subject_index);
         let shared: BTreeSet<&String> = shared
             .filter_map(|(at, _)| Some(&rules.get(*at)?.name))
             .collect();
         if !shared.is_empty() {
-            said.insert(SHARED_ROWS_KEPT_KEY.into(), json!(shared));
+            evidence.insert(SHARED_ROWS_KEPT_KEY.into(), json!(shared));
         }
-        if !cant.is_empty() {
+        if !cannot_hold.is_empty() {
             // The column types of these tables cannot hold the identifier.
-            said.insert("cannotHold".into(), json!(cant));
+            evidence.insert("cannotHold".into(), json!(cannot_hold));
         }
-        Evidence(said)
+        Evidence(evidence)
     });
-    each.collect()
+    per_subject.collect()
 }

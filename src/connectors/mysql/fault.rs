@@ -13,22 +13,22 @@ use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Converts a driver error. `action` completes the phrase "failed to ...".
 #[must_use]
-pub fn fault(error: &Error, doing: &str) -> ConnectorError {
-    let Error::Server(server) = error else {
+pub fn map_driver_error(error: &Error, action: &str) -> ConnectorError {
+    let Error::Server(server_error) = error else {
         return ConnectorError {
-            failure: of_connection(error, doing),
+            failure: map_connection_error(error, action),
             affects_all: true,
             connection_broken: true,
         };
     };
-    let (reason, whole, words) = meaning(server);
-    let code = server.code;
+    let (reason, affects_all, message) = classify_server_error(server_error);
+    let code = server_error.code;
     ConnectorError {
         failure: TargetError::new(
             reason,
-            format!("failed to {doing} (MySQL error {code}): {words}"),
+            format!("failed to {action} (MySQL error {code}): {message}"),
         ),
-        affects_all: whole,
+        affects_all,
         // The server is shutting down, or the connection was killed.
         connection_broken: matches!(code, 1053 | 1077 | 1079 | 1927 | 3169),
     }
@@ -37,16 +37,16 @@ pub fn fault(error: &Error, doing: &str) -> ConnectorError {
 /// Returns the error for a timed-out statement. The connection is then in an unknown state and
 /// cannot be reused.
 #[must_use]
-pub fn late(doing: &str, timeout: Duration) -> ConnectorError {
-    let words = format!("failed to {doing}: timed out after {timeout:?} waiting for MySQL");
+pub fn timeout_error(action: &str, timeout: Duration) -> ConnectorError {
+    let message = format!("failed to {action}: timed out after {timeout:?} waiting for MySQL");
     ConnectorError {
-        failure: TargetError::new(FailureReason::Timeout, words),
+        failure: TargetError::new(FailureReason::Timeout, message),
         affects_all: true,
         connection_broken: true,
     }
 }
 
-fn of_connection(error: &Error, doing: &str) -> TargetError {
+fn map_connection_error(error: &Error, action: &str) -> TargetError {
     if let Some(failure) = tls_failure(error, CA_FROM_REMEDY) {
         return failure;
     }
@@ -57,19 +57,19 @@ fn of_connection(error: &Error, doing: &str) -> TargetError {
         ),
         Error::Io(_) | Error::Driver(DriverError::ConnectionClosed) => TargetError::new(
             FailureReason::Unreachable,
-            format!("failed to {doing}: the connection to MySQL failed"),
+            format!("failed to {action}: the connection to MySQL failed"),
         ),
         _ => TargetError::new(
             FailureReason::Protocol,
-            format!("failed to {doing}: MySQL returned an unexpected response"),
+            format!("failed to {action}: MySQL returned an unexpected response"),
         ),
     }
 }
 
 /// Returns the failure reason, whether the error affects every data subject of the batch, and a
 /// message.
-fn meaning(error: &ServerError) -> (FailureReason, bool, String) {
-    let (reason, whole, words) = match error.code {
+fn classify_server_error(error: &ServerError) -> (FailureReason, bool, String) {
+    let (reason, affects_all, message) = match error.code {
         1045 | 1129 | 1130 | 1251 | 1698 | 1820 | 1862 | 3118 | 3159 | 4151 => (
             FailureReason::Credentials,
             true,
@@ -92,7 +92,7 @@ fn meaning(error: &ServerError) -> (FailureReason, bool, String) {
             "the database user lacks a privilege. Grant the privileges listed in docs/targets/mysql.md",
         ),
         1217 | 1451 => {
-            let words = match names(&error.message) {
+            let message = match parse_constraint_names(&error.message) {
                 Some((table, key)) => {
                     format!(
                         "rows of {table} still refer to the data subject's rows by foreign key {key}"
@@ -103,12 +103,12 @@ fn meaning(error: &ServerError) -> (FailureReason, bool, String) {
                         .into()
                 }
             };
-            let words = format!(
-                "{words}. Add a rule for that table, with `follow` if none of its columns holds an identifier. If the referencing rows \
+            let message = format!(
+                "{message}. Add a rule for that table, with `follow` if none of its columns holds an identifier. If the referencing rows \
                  belong to other data subjects, or the table references itself, use `follow` and list the referencing column in \
                  clearColumns"
             );
-            return (FailureReason::Refused, false, words);
+            return (FailureReason::Refused, false, message);
         }
         1048 => (
             FailureReason::Refused,
@@ -149,12 +149,12 @@ fn meaning(error: &ServerError) -> (FailureReason, bool, String) {
         _ if error.state.starts_with("45") => (FailureReason::Refused, false, "a trigger raised an error"),
         _ => (FailureReason::Refused, false, "MySQL rejected the statement"),
     };
-    (reason, whole, words.to_owned())
+    (reason, affects_all, message.to_owned())
 }
 
 /// Extracts the backquoted table and constraint names from a foreign key error, which contains no
 /// other backquoted text.
-fn names(message: &str) -> Option<(&str, &str)> {
+fn parse_constraint_names(message: &str) -> Option<(&str, &str)> {
     let mut quoted = message.split('`').skip(1).step_by(2);
     let (_, table, key) = (quoted.next()?, quoted.next()?, quoted.next()?);
     let is_name = |name: &str| {
@@ -171,37 +171,37 @@ fn names(message: &str) -> Option<(&str, &str)> {
 mod tests {
     use super::*;
 
-    fn understood(code: u16, message: &str) -> ConnectorError {
-        let server = ServerError {
+    fn map_server_error(code: u16, message: &str) -> ConnectorError {
+        let server_error = ServerError {
             code,
             message: message.into(),
             state: "HY000".into(),
         };
-        fault(&Error::Server(server), "erase")
+        map_driver_error(&Error::Server(server_error), "erase")
     }
 
     #[test]
-    fn a_foreign_key_is_named_and_nothing_else() {
+    fn error_names_foreign_key_but_no_values() {
         let message = "Cannot delete or update a parent row: a foreign key constraint fails (`shop`.`booking`, CONSTRAINT \
                        `whose` FOREIGN KEY (`customer_id`) REFERENCES `customer` (`id`))";
-        let fault = understood(1451, message);
-        assert!(!fault.affects_all && !fault.connection_broken);
-        let detail = fault.failure.detail;
+        let error = map_server_error(1451, message);
+        assert!(!error.affects_all && !error.connection_broken);
+        let detail = error.failure.detail;
         assert!(
             detail.starts_with(
                 "failed to erase (MySQL error 1451): rows of booking still refer to the data subject's rows by foreign key whose."
             )
         );
-        let odd = understood(1451, "`a`.`ada@example.org`, `b`").failure;
-        assert!(!odd.detail.contains("ada"), "{odd}");
-        let double = understood(1062, "Duplicate entry 'ada' for key 'email'").failure;
-        assert!(!double.detail.contains("ada"), "{double}");
+        let malformed = map_server_error(1451, "`a`.`ada@example.org`, `b`").failure;
+        assert!(!malformed.detail.contains("ada"), "{malformed}");
+        let duplicate = map_server_error(1062, "Duplicate entry 'ada' for key 'email'").failure;
+        assert!(!duplicate.detail.contains("ada"), "{duplicate}");
     }
 
     #[test]
-    fn what_concerns_everybody_is_told_apart() {
-        assert!(understood(1290, "").affects_all);
-        assert!(!understood(1205, "").affects_all);
-        assert!(understood(1927, "").connection_broken);
+    fn classifies_batch_wide_and_connection_errors() {
+        assert!(map_server_error(1290, "").affects_all);
+        assert!(!map_server_error(1205, "").affects_all);
+        assert!(map_server_error(1927, "").connection_broken);
     }
 }

@@ -8,21 +8,21 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use mysql_async::Value;
 
-use super::clearing::{Clear, Piece};
-use super::erasing::these;
-use super::quote;
-use super::rules::{Column, Rule};
+use super::clearing::{ClearedColumn, SqlFragment};
+use super::erasing::primary_key_condition;
+use super::quote_identifier;
+use super::rules::{IdentifierColumn, ResolvedRule};
 use domicile_erasure::halving::BatchItem;
 
 /// The values that one rule's identifier columns may hold for a batch of data subjects.
 #[derive(Default)]
-struct Source {
+struct RuleCandidates {
     /// For each column, the candidate values of all data subjects.
     values: Vec<Vec<String>>,
     /// Each combination of column values, with the indexes of the data subjects that it belongs to.
-    people: HashMap<Vec<String>, Vec<usize>>,
+    subjects_by_values: HashMap<Vec<String>, Vec<usize>>,
     /// The indexes of the data subjects whose identifiers the column types cannot hold.
-    cant: BTreeSet<usize>,
+    unrepresentable: BTreeSet<usize>,
 }
 
 /// Rows by their [`row_key_string`]: the values of the primary key, and the indexes of the data
@@ -31,45 +31,45 @@ pub type KeyedRows = BTreeMap<String, (Vec<Value>, BTreeSet<usize>)>;
 
 /// Formats the values of a row's primary key as one string.
 #[must_use]
-pub fn row_name(key: &[Value]) -> String {
+pub fn row_key_string(key: &[Value]) -> String {
     let values: Vec<String> = key.iter().map(|value| value.as_sql(true)).collect();
     values.join(" ")
 }
 
 /// The values and keys by which the rules search for a batch of data subjects.
-pub struct Asked {
-    by_rule: Vec<Source>,
+pub struct SearchCriteria {
+    by_rule: Vec<RuleCandidates>,
     /// The rows of `referencedBy` rules, by the rule's index: see [`super::shared_rows`].
     pub collected: HashMap<usize, KeyedRows>,
 }
 
-impl Asked {
+impl SearchCriteria {
     /// Builds the criteria for `batch`. Data subjects are identified by their index in it.
     #[must_use]
-    pub fn new(rules: &[Rule], people: &[BatchItem<'_>]) -> Self {
+    pub fn new(rules: &[ResolvedRule], batch: &[BatchItem<'_>]) -> Self {
         let by_rule = rules.iter().map(|rule| {
-            let mut source = Source {
+            let mut candidates = RuleCandidates {
                 values: vec![Vec::new(); rule.columns.len()],
-                ..Source::default()
+                ..RuleCandidates::default()
             };
-            for (number, person) in people.iter().enumerate() {
-                let all = combinations(&rule.columns, person);
-                let given = |column: &Column| person.subject.identifiers.has(&column.identifier);
-                if all.is_empty() && rule.columns.iter().all(given) {
-                    source.cant.insert(number);
+            for (subject_index, subject) in batch.iter().enumerate() {
+                let value_sets = value_combinations(&rule.columns, subject);
+                let has_identifier = |column: &IdentifierColumn| subject.subject.identifiers.has(&column.identifier);
+                if value_sets.is_empty() && rule.columns.iter().all(has_identifier) {
+                    candidates.unrepresentable.insert(subject_index);
                 }
-                for one in all {
-                    for (values, value) in source.values.iter_mut().zip(&one) {
+                for value_set in value_sets {
+                    for (values, value) in candidates.values.iter_mut().zip(&value_set) {
                         values.push(value.clone());
                     }
-                    source.people.entry(one).or_default().push(number);
+                    candidates.subjects_by_values.entry(value_set).or_default().push(subject_index);
                 }
             }
-            for values in &mut source.values {
+            for values in &mut candidates.values {
                 values.sort_unstable();
                 values.dedup();
             }
-            source
+            candidates
         });
         Self {
             by_rule: by_rule.collect(),
@@ -79,23 +79,23 @@ impl Asked {
 
     /// Returns whether a rule's column types cannot hold a data subject's identifiers.
     #[must_use]
-    pub fn cant_hold(&self, rule: usize, person: usize) -> bool {
-        let source = self.by_rule.get(rule);
-        source.is_some_and(|source| source.cant.contains(&person))
+    pub fn is_unrepresentable(&self, rule_index: usize, subject_index: usize) -> bool {
+        let candidates = self.by_rule.get(rule_index);
+        candidates.is_some_and(|candidates| candidates.unrepresentable.contains(&subject_index))
     }
 }
 
 /// Returns the Cartesian product of a data subject's candidate values for `columns`. Without
 /// columns, that is one empty combination.
-fn combinations(columns: &[Column], person: &BatchItem<'_>) -> Vec<Vec<String>> {
-    let mut all = vec![Vec::with_capacity(columns.len())];
+fn value_combinations(columns: &[IdentifierColumn], subject: &BatchItem<'_>) -> Vec<Vec<String>> {
+    let mut product = vec![Vec::with_capacity(columns.len())];
     for column in columns {
-        let identifiers = person.subject.identifiers.values(&column.identifier);
+        let identifiers = subject.subject.identifiers.values(&column.identifier);
         let values: BTreeSet<String> = identifiers
             .iter()
-            .flat_map(|identifier| column.comparing.values(identifier))
+            .flat_map(|identifier| column.matcher.candidate_values(identifier))
             .collect();
-        all = all
+        product = product
             .into_iter()
             .flat_map(|row| {
                 values.iter().map(move |value| {
@@ -106,15 +106,15 @@ fn combinations(columns: &[Column], person: &BatchItem<'_>) -> Vec<Vec<String>> 
             })
             .collect();
     }
-    all
+    product
 }
 
 /// A rule, with one choice of rules for each of its joins.
 #[derive(Clone)]
-struct Tree {
+struct JoinTree {
     rule: usize,
     /// One subtree for each of the rule's joins.
-    branches: Vec<Tree>,
+    branches: Vec<JoinTree>,
     /// Whether the rule's rows are looked up by the keys in [`SearchCriteria::collected`] instead
     /// of by its joins.
     collected: bool,
@@ -122,160 +122,160 @@ struct Tree {
 
 /// Returns every join tree for the rule at `rule_index`. The recursion ends because joins between
 /// rules are acyclic.
-fn trees(rules: &[Rule], asked: &Asked, rule: usize) -> Vec<Tree> {
-    if !asked.collected.contains_key(&rule) {
-        return joined_trees(rules, asked, rule);
+fn join_trees(rules: &[ResolvedRule], criteria: &SearchCriteria, rule_index: usize) -> Vec<JoinTree> {
+    if !criteria.collected.contains_key(&rule_index) {
+        return expand_joins(rules, criteria, rule_index);
     }
-    vec![Tree {
-        rule,
+    vec![JoinTree {
+        rule: rule_index,
         branches: Vec::new(),
         collected: true,
     }]
 }
 
-fn joined_trees(rules: &[Rule], asked: &Asked, rule: usize) -> Vec<Tree> {
-    let mut all = vec![Vec::new()];
-    for way in rules.get(rule).into_iter().flat_map(|rule| &rule.follows) {
-        let branches = way.rules.iter().flat_map(|at| trees(rules, asked, *at));
-        let branches: Vec<Tree> = branches.collect();
-        all = all
+fn expand_joins(rules: &[ResolvedRule], criteria: &SearchCriteria, rule: usize) -> Vec<JoinTree> {
+    let mut product = vec![Vec::new()];
+    for join in rules.get(rule).into_iter().flat_map(|rule| &rule.joins) {
+        let branches = join.rules.iter().flat_map(|index| join_trees(rules, criteria, *index));
+        let branches: Vec<JoinTree> = branches.collect();
+        product = product
             .into_iter()
-            .flat_map(|before: Vec<Tree>| {
+            .flat_map(|prefix: Vec<JoinTree>| {
                 branches.iter().map(move |branch| {
-                    let mut all = before.clone();
-                    all.push(branch.clone());
-                    all
+                    let mut product = prefix.clone();
+                    product.push(branch.clone());
+                    product
                 })
             })
             .collect();
     }
-    let all = all.into_iter().map(|branches| Tree {
+    let product = product.into_iter().map(|branches| JoinTree {
         rule,
         branches,
         collected: false,
     });
-    all.collect()
+    product.collect()
 }
 
 /// A query for rows of the table with the alias `t0`.
-pub struct Search<'r> {
-    rules: &'r [Rule],
-    asked: &'r Asked,
+pub struct RowQuery<'r> {
+    rules: &'r [ResolvedRule],
+    criteria: &'r SearchCriteria,
     tables: Vec<String>,
     conditions: Vec<String>,
     parameters: Vec<Value>,
     /// The expressions for the values that a row matched on.
-    selected: Vec<String>,
+    match_expressions: Vec<String>,
     /// The indexes of the rules that contribute to `match_expressions`, in order.
-    sources: Vec<usize>,
+    source_rules: Vec<usize>,
     /// The source rules that are looked up by their collected keys.
     collected: BTreeSet<usize>,
 }
 
 /// Returns the queries that find a rule's rows, omitting those that cannot match any row.
 #[must_use]
-pub fn searches<'r>(rules: &'r [Rule], asked: &'r Asked, rule: usize) -> Vec<Search<'r>> {
-    searches_of(rules, asked, trees(rules, asked, rule))
+pub fn rule_queries<'r>(rules: &'r [ResolvedRule], criteria: &'r SearchCriteria, rule_index: usize) -> Vec<RowQuery<'r>> {
+    build_queries(rules, criteria, join_trees(rules, criteria, rule_index))
 }
 
 /// Like [`rule_queries`], but also finds the rule's rows that other data subjects share.
 #[must_use]
-pub fn searches_with_shared<'r>(
-    rules: &'r [Rule],
-    asked: &'r Asked,
-    rule: usize,
-) -> Vec<Search<'r>> {
-    searches_of(rules, asked, joined_trees(rules, asked, rule))
+pub fn rule_queries_with_shared<'r>(
+    rules: &'r [ResolvedRule],
+    criteria: &'r SearchCriteria,
+    rule_index: usize,
+) -> Vec<RowQuery<'r>> {
+    build_queries(rules, criteria, expand_joins(rules, criteria, rule_index))
 }
 
-fn searches_of<'r>(rules: &'r [Rule], asked: &'r Asked, trees: Vec<Tree>) -> Vec<Search<'r>> {
-    let searches = trees.into_iter().filter_map(|tree| {
-        let mut search = Search {
+fn build_queries<'r>(rules: &'r [ResolvedRule], criteria: &'r SearchCriteria, trees: Vec<JoinTree>) -> Vec<RowQuery<'r>> {
+    let queries = trees.into_iter().filter_map(|tree| {
+        let mut query = RowQuery {
             rules,
-            asked,
+            criteria,
             tables: Vec::new(),
             conditions: Vec::new(),
             parameters: Vec::new(),
-            selected: Vec::new(),
-            sources: Vec::new(),
+            match_expressions: Vec::new(),
+            source_rules: Vec::new(),
             collected: BTreeSet::new(),
         };
-        search.add(&tree)?;
-        Some(search)
+        query.add_tree(&tree)?;
+        Some(query)
     });
-    searches.collect()
+    queries.collect()
 }
 
-impl Search<'_> {
+impl RowQuery<'_> {
     /// Adds a tree's table and its joined tables, and returns the table's alias. Returns `None` if
     /// no row can match.
-    fn add(&mut self, tree: &Tree) -> Option<String> {
-        let (rules, asked) = (self.rules, self.asked);
+    fn add_tree(&mut self, tree: &JoinTree) -> Option<String> {
+        let (rules, criteria) = (self.rules, self.criteria);
         let rule = rules.get(tree.rule)?;
-        let name = format!("t{}", self.tables.len());
-        self.tables.push(format!("{} AS {name}", rule.table));
+        let alias = format!("t{}", self.tables.len());
+        self.tables.push(format!("{} AS {alias}", rule.quoted_table));
         if tree.collected {
-            let rows = asked
+            let rows = criteria
                 .collected
                 .get(&tree.rule)
                 .filter(|rows| !rows.is_empty())?;
             let keys: Vec<&[Value]> = rows.values().map(|(key, _)| key.as_slice()).collect();
-            let (condition, parameters) = these(&rule.key, &keys, &format!("{name}."));
+            let (condition, parameters) = primary_key_condition(&rule.primary_key, &keys, &format!("{alias}."));
             self.conditions.push(format!("({condition})"));
             self.parameters.extend(parameters);
-            self.selected.extend(rule.selected_key(&name));
-            self.sources.push(tree.rule);
+            self.match_expressions.extend(rule.key_expressions(&alias));
+            self.source_rules.push(tree.rule);
             self.collected.insert(tree.rule);
-            return Some(name);
+            return Some(alias);
         }
         for key in &rule.exclusions.null_keys {
             // A foreign key refers to nothing as soon as one of its columns is NULL.
             let nulls: Vec<String> = key
                 .iter()
-                .map(|c| format!("{name}.{} IS NULL", quote(c)))
+                .map(|c| format!("{alias}.{} IS NULL", quote_identifier(c)))
                 .collect();
             self.conditions.push(format!("({})", nulls.join(" OR ")));
         }
         if !rule.columns.is_empty() {
-            let source = asked.by_rule.get(tree.rule)?;
-            if source.people.is_empty() {
+            let candidates = criteria.by_rule.get(tree.rule)?;
+            if candidates.subjects_by_values.is_empty() {
                 return None;
             }
-            for (column, values) in rule.columns.iter().zip(&source.values) {
-                let at = format!("{name}.{}", quote(&column.name));
-                let (condition, parameters) = column.comparing.condition(&at, values);
+            for (column, values) in rule.columns.iter().zip(&candidates.values) {
+                let expression = format!("{alias}.{}", quote_identifier(&column.name));
+                let (condition, parameters) = column.matcher.condition(&expression, values);
                 self.conditions.push(condition);
                 self.parameters.extend(parameters);
-                self.selected.push(column.comparing.kind.selected(&at));
+                self.match_expressions.push(column.matcher.kind.select_expression(&expression));
             }
-            self.sources.push(tree.rule);
+            self.source_rules.push(tree.rule);
         }
         for only in &rule.only {
-            let (condition, parameters) = only.condition(&name);
+            let (condition, parameters) = only.condition(&alias);
             self.conditions.push(condition);
             self.parameters.extend(parameters);
         }
-        for (way, branch) in rule.follows.iter().zip(&tree.branches) {
-            let other = self.add(branch)?;
-            for (column, referenced) in &way.column_pairs {
-                let (column, referenced) = (quote(column), quote(referenced));
+        for (join, branch) in rule.joins.iter().zip(&tree.branches) {
+            let joined_alias = self.add_tree(branch)?;
+            for (column, referenced) in &join.column_pairs {
+                let (column, referenced) = (quote_identifier(column), quote_identifier(referenced));
                 self.conditions
-                    .push(format!("{name}.{column} = {other}.{referenced}"));
+                    .push(format!("{alias}.{column} = {joined_alias}.{referenced}"));
             }
         }
-        Some(name)
+        Some(alias)
     }
 
     /// Returns whether indexes lead to the rows, so that no full table scan is needed.
     #[must_use]
-    pub fn has_index(&self) -> bool {
-        let serves = |column: &Column| column.indexed && column.comparing.is_plain();
+    pub fn is_indexed(&self) -> bool {
+        let can_use_index = |column: &IdentifierColumn| column.indexed && column.matcher.is_indexable();
         let sources = self
-            .sources
+            .source_rules
             .iter()
-            .filter(|at| !self.collected.contains(at));
-        let mut sources = sources.filter_map(|at| self.rules.get(*at));
-        sources.all(|rule| rule.columns.iter().any(serves))
+            .filter(|index| !self.collected.contains(index));
+        let mut sources = sources.filter_map(|index| self.rules.get(*index));
+        sources.all(|rule| rule.columns.iter().any(can_use_index))
     }
 
     /// Returns the SQL that follows `SELECT`, which selects `extra_columns` and then the values
@@ -284,99 +284,99 @@ impl Search<'_> {
     /// If `cleared` is not empty, selects only rows in which one of these columns has not been
     /// cleared yet.
     #[must_use]
-    pub fn select(&self, more: &[String], left: &[Clear]) -> Piece {
-        let columns: Vec<&str> = more
+    pub fn to_sql(&self, extra_columns: &[String], cleared: &[ClearedColumn]) -> SqlFragment {
+        let columns: Vec<&str> = extra_columns
             .iter()
-            .chain(&self.selected)
+            .chain(&self.match_expressions)
             .map(String::as_str)
             .collect();
         let (tables, conditions) = (self.tables.join(", "), self.conditions.join(" AND "));
         let mut sql = format!("{} FROM {tables} WHERE {conditions}", columns.join(", "));
         let mut parameters = self.parameters.clone();
-        if !left.is_empty() {
-            let (left, more): (Vec<String>, Vec<Vec<Value>>) =
-                left.iter().map(|clear| clear.is_left("t0")).unzip();
-            sql.push_str(&format!(" AND ({})", left.join(" OR ")));
-            parameters.extend(more.into_iter().flatten());
+        if !cleared.is_empty() {
+            let (cleared, extra_columns): (Vec<String>, Vec<Vec<Value>>) =
+                cleared.iter().map(|clear| clear.uncleared_condition("t0")).unzip();
+            sql.push_str(&format!(" AND ({})", cleared.join(" OR ")));
+            parameters.extend(extra_columns.into_iter().flatten());
         }
         (sql, parameters)
     }
 
     /// Returns the indexes of the data subjects that own a row with these match values.
     #[must_use]
-    pub fn people(&self, found_by: &[Value]) -> Vec<usize> {
-        let mut values = found_by.iter();
-        let mut people: Option<Vec<usize>> = None;
-        for at in &self.sources {
-            let here = self.people_of_source(*at, &mut values);
-            people = Some(match people {
-                None => here,
-                Some(before) => before.into_iter().filter(|p| here.contains(p)).collect(),
+    pub fn owners(&self, match_values: &[Value]) -> Vec<usize> {
+        let mut values = match_values.iter();
+        let mut owners: Option<Vec<usize>> = None;
+        for index in &self.source_rules {
+            let rule_owners = self.owners_for_rule(*index, &mut values);
+            owners = Some(match owners {
+                None => rule_owners,
+                Some(prefix) => prefix.into_iter().filter(|p| rule_owners.contains(p)).collect(),
             });
         }
-        people.unwrap_or_default()
+        owners.unwrap_or_default()
     }
 
     /// Consumes the match values of the rule at `index`, and returns the data subjects that they
     /// belong to.
-    fn people_of_source(&self, at: usize, values: &mut std::slice::Iter<'_, Value>) -> Vec<usize> {
-        let Some(rule) = self.rules.get(at) else {
+    fn owners_for_rule(&self, index: usize, values: &mut std::slice::Iter<'_, Value>) -> Vec<usize> {
+        let Some(rule) = self.rules.get(index) else {
             return Vec::new();
         };
-        if self.collected.contains(&at) {
-            let key: Vec<Value> = values.take(rule.key.len()).cloned().collect();
+        if self.collected.contains(&index) {
+            let key: Vec<Value> = values.take(rule.primary_key.len()).cloned().collect();
             let row = self
-                .asked
+                .criteria
                 .collected
-                .get(&at)
-                .and_then(|rows| rows.get(&row_name(&key)));
+                .get(&index)
+                .and_then(|rows| rows.get(&row_key_string(&key)));
             return row
                 .into_iter()
-                .flat_map(|(_, people)| people)
+                .flat_map(|(_, owners)| owners)
                 .copied()
                 .collect();
         }
-        let held: Vec<Option<String>> = rule
+        let normalized: Vec<Option<String>> = rule
             .columns
             .iter()
             .zip(values)
-            .map(|(c, v)| c.comparing.held(v))
+            .map(|(c, v)| c.matcher.normalize_value(v))
             .collect();
-        let held: Option<Vec<String>> = held.into_iter().collect();
-        let people = held.and_then(|held| self.asked.by_rule.get(at)?.people.get(&held));
-        people.cloned().unwrap_or_default()
+        let normalized: Option<Vec<String>> = normalized.into_iter().collect();
+        let owners = normalized.and_then(|normalized| self.criteria.by_rule.get(index)?.subjects_by_values.get(&normalized));
+        owners.cloned().unwrap_or_default()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::columns::{Comparing, Kind};
+    use super::super::columns::{ColumnMatcher, ColumnType};
     use super::*;
     use domicile_erasure::connector::Subject;
     use domicile_erasure::joins::Join;
     use domicile_ledger::model::Identifiers;
 
-    fn rule(table: &str, columns: &[&str], follows: &[(&[usize], &str)]) -> Rule {
-        let text = Kind::Text {
+    fn rule(table: &str, columns: &[&str], follows: &[(&[usize], &str)]) -> ResolvedRule {
+        let text = ColumnType::Text {
             charset: "utf8mb4".into(),
             collation: "utf8mb4_general_ci".into(),
         };
-        let columns = columns.iter().map(|name| Column {
+        let columns = columns.iter().map(|name| IdentifierColumn {
             name: (*name).to_owned(),
             identifier: (*name).to_owned(),
-            comparing: Comparing::new(text.clone(), None).unwrap(),
+            matcher: ColumnMatcher::new(text.clone(), None).unwrap(),
             indexed: true,
         });
         let follows = follows.iter().map(|(rules, column)| Join {
             rules: rules.to_vec(),
             column_pairs: vec![((*column).to_owned(), "id".to_owned())],
         });
-        Rule {
+        ResolvedRule {
             name: table.into(),
-            table: table.into(),
+            quoted_table: table.into(),
             columns: columns.collect(),
-            follows: follows.collect(),
-            ..Rule::default()
+            joins: follows.collect(),
+            ..ResolvedRule::default()
         }
     }
 
@@ -385,24 +385,24 @@ mod tests {
     }
 
     #[test]
-    fn a_row_is_whose_values_it_has() {
+    fn attributes_rows_by_exact_match_values() {
         let rules = [
             rule("customer", &["mail"], &[]),
             rule("ticket", &["site"], &[(&[0], "of")]),
         ];
-        let of = |mail: &str, site: &str| Identifiers::from_iter([("mail", mail), ("site", site)]);
-        let identifiers = [of("Ada", "a"), of("ada", "a"), of("Bob", "b")];
-        let people = identifiers
+        let identifiers_of = |mail: &str, site: &str| Identifiers::from_iter([("mail", mail), ("site", site)]);
+        let identifiers = [identifiers_of("Ada", "a"), identifiers_of("ada", "a"), identifiers_of("Bob", "b")];
+        let batch = identifiers
             .iter()
             .enumerate()
             .map(|(place, identifiers)| BatchItem {
                 index: place,
                 subject: Subject { identifiers },
             });
-        let people: Vec<BatchItem<'_>> = people.collect();
-        let asked = Asked::new(&rules, &people);
-        let search = searches(&rules, &asked, 1).remove(0);
-        let (sql, parameters) = search.select(&["t0.`id`".into()], &[]);
+        let batch: Vec<BatchItem<'_>> = batch.collect();
+        let criteria = SearchCriteria::new(&rules, &batch);
+        let query = rule_queries(&rules, &criteria, 1).remove(0);
+        let (sql, parameters) = query.to_sql(&["t0.`id`".into()], &[]);
         assert!(
             sql.contains("FROM ticket AS t0, customer AS t1 WHERE"),
             "{sql}"
@@ -410,15 +410,15 @@ mod tests {
         assert!(sql.ends_with("t0.`of` = t1.`id`"), "{sql}");
         assert_eq!(parameters.len(), 16);
         // The rule's own column comes before the joined one.
-        assert_eq!(search.people(&[bytes("a"), bytes("Ada")]), [0]);
-        assert_eq!(search.people(&[bytes("a"), bytes("ada")]), [1]);
-        for nobody in [["a", "ADA"], ["b", "Ada"], ["A", "Ada"]] {
-            assert!(search.people(&nobody.map(bytes)).is_empty());
+        assert_eq!(query.owners(&[bytes("a"), bytes("Ada")]), [0]);
+        assert_eq!(query.owners(&[bytes("a"), bytes("ada")]), [1]);
+        for unmatched in [["a", "ADA"], ["b", "Ada"], ["A", "Ada"]] {
+            assert!(query.owners(&unmatched.map(bytes)).is_empty());
         }
     }
 
     #[test]
-    fn every_rule_that_leads_to_a_table_is_tried() {
+    fn builds_one_query_per_join_alternative() {
         let rules = [
             rule("customer", &["mail"], &[]),
             rule("customer", &["site"], &[]),
@@ -428,7 +428,7 @@ mod tests {
         let subject = Subject {
             identifiers: &identifiers,
         };
-        let asked = Asked::new(&rules, &[BatchItem { index: 0, subject }]);
-        assert_eq!(searches(&rules, &asked, 2).len(), 2);
+        let criteria = SearchCriteria::new(&rules, &[BatchItem { index: 0, subject }]);
+        assert_eq!(rule_queries(&rules, &criteria, 2).len(), 2);
     }
 }

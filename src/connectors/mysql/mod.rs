@@ -34,10 +34,10 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::sync::Mutex;
 
-use self::catalogue::{Catalogue, ForeignKeyRows, Name};
-use self::connection::Connection;
+use self::catalogue::{Catalog, ForeignKeyRows, QualifiedName};
+use self::connection::MySqlConnection;
 use self::related_tables::FOREIGN_KEYS_MAX_AGE;
-use self::rules::{Rule, name, understand};
+use self::rules::{ResolvedRule, qualified_name, resolve_rules};
 use domicile_api::rights_targets::{IdentifierRequirements, TableErasure};
 use domicile_api::table_name;
 use domicile_erasure::connector::{
@@ -51,61 +51,61 @@ use domicile_ledger::workflow_file::Target;
 
 /// Maximum number of data subjects per transaction. It limits the impact of a poison item and the
 /// length of conditions.
-const BATCH: usize = 100;
+const MAX_BATCH_SIZE: usize = 100;
 
 /// The connector for one MySQL or MariaDB server.
-pub struct MySql {
+pub struct MySqlConnector {
     /// The directory with `url` and, optionally, `ca.crt`.
-    credentials: PathBuf,
+    credentials_dir: PathBuf,
     rules: Vec<TableErasure>,
     requirements: IdentifierRequirements,
     /// The names of the identifiers that each rule uses.
-    needs: Vec<Vec<String>>,
+    rule_identifiers: Vec<Vec<String>>,
     residue: Option<Residue>,
     limits: ConnectorLimits,
-    eraser: Mutex<Option<Connection>>,
-    prober: Mutex<Option<Connection>>,
+    erase_connection: Mutex<Option<MySqlConnection>>,
+    probe_connection: Mutex<Option<MySqlConnection>>,
     /// The foreign keys of all tables of the listed databases, and when they were read.
     foreign_keys: Mutex<Option<(Instant, Arc<ForeignKeyRows>)>>,
 }
 
 /// Quotes an SQL identifier.
-fn quote(name: &str) -> String {
+fn quote_identifier(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }
 
 /// Quotes a table name from the workflow, which may be qualified with a database.
-fn in_statement(name: &str) -> String {
+fn quote_table_name(name: &str) -> String {
     match table_name::split(name) {
-        (Some(schema), table) => format!("{}.{}", quote(&schema), quote(&table)),
-        (None, table) => quote(&table),
+        (Some(schema), table) => format!("{}.{}", quote_identifier(&schema), quote_identifier(&table)),
+        (None, table) => quote_identifier(&table),
     }
 }
 
-impl MySql {
+impl MySqlConnector {
     /// Creates the connector without connecting.
     #[must_use]
     pub fn new(
         target: &Target,
         rules: &[TableErasure],
-        credentials: &Path,
+        credentials_dir: &Path,
         limits: ConnectorLimits,
     ) -> Self {
         Self {
-            credentials: credentials.join(&target.name),
+            credentials_dir: credentials_dir.join(&target.name),
             rules: rules.to_vec(),
             requirements: target.system.requirements(),
-            needs: target.system.needs(),
+            rule_identifiers: target.system.needs(),
             residue: declared_residue(target),
             limits,
-            eraser: Mutex::new(None),
-            prober: Mutex::new(None),
+            erase_connection: Mutex::new(None),
+            probe_connection: Mutex::new(None),
             foreign_keys: Mutex::new(None),
         }
     }
 
-    fn people<'a, T>(&self, subjects: &'a [Subject<'a>]) -> (Vec<BatchItem<'a>>, PendingResults<T>) {
-        validate_subjects(subjects, &self.requirements, &self.needs)
+    fn partition_subjects<'a, T>(&self, subjects: &'a [Subject<'a>]) -> (Vec<BatchItem<'a>>, PendingResults<T>) {
+        validate_subjects(subjects, &self.requirements, &self.rule_identifiers)
     }
 
     /// Takes the cached connection out of `slot`, or opens a new one. Also returns whether the
@@ -113,16 +113,16 @@ impl MySql {
     ///
     /// The slot stays empty during the operation, so that a canceled operation cannot leave an open
     /// transaction in it.
-    async fn take(
+    async fn acquire_connection(
         &self,
-        slot: &mut Option<Connection>,
-        name: &str,
-    ) -> Result<(Connection, bool), ConnectorError> {
+        slot: &mut Option<MySqlConnection>,
+        program_name: &str,
+    ) -> Result<(MySqlConnection, bool), ConnectorError> {
         if let Some(connection) = slot.take() {
             return Ok((connection, true));
         }
-        let opening = Connection::open(&self.credentials, &self.limits, name).await;
-        Ok((opening.map_err(ConnectorError::for_batch)?, false))
+        let result = MySqlConnection::open(&self.credentials_dir, &self.limits, program_name).await;
+        Ok((result.map_err(ConnectorError::for_batch)?, false))
     }
 
     /// Rolls back after an error, and caches the connection if it is still usable. Returns whether
@@ -131,21 +131,21 @@ impl MySql {
     /// A retry is due if a reused connection was lost, for example by a server restart. There is no
     /// retry after a timeout, or if the erasure may have been applied: the second attempt would
     /// find no rows, and report that there never were any.
-    async fn put(
+    async fn release_connection(
         &self,
-        slot: &mut Option<Connection>,
-        (mut connection, kept): (Connection, bool),
-        fault: Option<&ConnectorError>,
+        slot: &mut Option<MySqlConnection>,
+        (mut connection, reused): (MySqlConnection, bool),
+        error: Option<&ConnectorError>,
     ) -> bool {
-        let Some(fault) = fault else {
+        let Some(error) = error else {
             *slot = Some(connection);
             return false;
         };
-        if fault.connection_broken {
-            return kept && fault.failure.reason != FailureReason::Timeout && !fault.failure.maybe_applied;
+        if error.connection_broken {
+            return reused && error.failure.reason != FailureReason::Timeout && !error.failure.maybe_applied;
         }
         if connection
-            .run("ROLLBACK", "roll back the transaction")
+            .execute("ROLLBACK", "roll back the transaction")
             .await
             .is_ok()
         {
@@ -155,10 +155,10 @@ impl MySql {
     }
 
     /// Reads the catalog and resolves the rules for an erasure or a probe.
-    async fn look(&self, connection: &mut Connection) -> Result<(Vec<Rule>, Catalogue), ConnectorError> {
+    async fn load_rules(&self, connection: &mut MySqlConnection) -> Result<(Vec<ResolvedRule>, Catalog), ConnectorError> {
         if self.rules.iter().all(|rule| rule.referenced_by.is_empty()) {
             return self
-                .resolve(connection, FOREIGN_KEYS_MAX_AGE, Vec::new())
+                .resolve_with_catalog(connection, FOREIGN_KEYS_MAX_AGE, Vec::new())
                 .await;
         }
         // An invisible foreign key, or one that is newer than the cache, would make a shared row
@@ -169,40 +169,40 @@ impl MySql {
             );
             return Err(ConnectorError::for_batch(TargetError::new(FailureReason::Refused, detail)));
         }
-        self.resolve(connection, Duration::ZERO, Vec::new()).await
+        self.resolve_with_catalog(connection, Duration::ZERO, Vec::new()).await
     }
 
     /// Reads the listed tables and those in `names` from the catalog, and resolves the rules against them. The foreign keys of
     /// other tables may be up to `max_age` old.
-    async fn resolve(
+    async fn resolve_with_catalog(
         &self,
-        connection: &mut Connection,
+        connection: &mut MySqlConnection,
         max_age: Duration,
-        mut names: Vec<Name>,
-    ) -> Result<(Vec<Rule>, Catalogue), ConnectorError> {
+        mut names: Vec<QualifiedName>,
+    ) -> Result<(Vec<ResolvedRule>, Catalog), ConnectorError> {
         let database = connection.database.clone();
-        names.extend(self.rules.iter().map(|r| name(&r.table, &database)));
+        names.extend(self.rules.iter().map(|r| qualified_name(&r.table, &database)));
         names.sort_unstable();
         names.dedup();
         let foreign_keys = self.foreign_keys(connection, max_age).await?;
-        let seen = connection.read_catalog(&names, &foreign_keys).await?;
-        let rules = understand(&self.rules, &seen, &database).map_err(ConnectorError::for_batch)?;
-        Ok((rules, seen))
+        let catalog = connection.read_catalog(&names, &foreign_keys).await?;
+        let rules = resolve_rules(&self.rules, &catalog, &database).map_err(ConnectorError::for_batch)?;
+        Ok((rules, catalog))
     }
 
     /// Returns the timeout for statements that may read many rows. It is long, because the server
     /// keeps running a statement that the client has abandoned.
-    fn patience(&self) -> Duration {
+    fn query_timeout(&self) -> Duration {
         self.limits.response
     }
 }
 
-impl Connector for MySql {
+impl Connector for MySqlConnector {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-        self.erase_all(subjects).boxed()
+        self.erase_subjects(subjects).boxed()
     }
 
     fn probe<'a>(
@@ -210,15 +210,15 @@ impl Connector for MySql {
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
     ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
-        self.probe_all(subjects, erased).boxed()
+        self.probe_subjects(subjects, erased).boxed()
     }
 
     fn export<'a>(
         &'a self,
         subject: Subject<'a>,
-        to: &'a mut dyn ExportWriter,
+        writer: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
-        self.export_all(subject, to).boxed()
+        self.export_subject(subject, writer).boxed()
     }
 
     fn table_columns<'a>(
@@ -229,7 +229,7 @@ impl Connector for MySql {
     }
 
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
-        self.look_at_rules().boxed()
+        self.check_target().boxed()
     }
 
     fn residue(&self) -> Option<Residue> {

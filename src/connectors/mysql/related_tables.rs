@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 
 use mysql_async::Value;
 
-use super::catalogue::{Catalogue, DELETE_RULES, FOREIGN_KEYS, ForeignKeyRows, Name, text};
-use super::connection::Connection;
-use super::rules::{Rule, cascade_rule, graph, has_exact_key, name};
-use super::{MySql, in_statement, quote};
+use super::catalogue::{Catalog, DELETE_RULES_SQL, FOREIGN_KEYS_SQL, ForeignKeyRows, QualifiedName, text_at};
+use super::connection::MySqlConnection;
+use super::rules::{ResolvedRule, cascade_rule, rule_graph, has_exact_key, qualified_name};
+use super::{MySqlConnector, quote_table_name, quote_identifier};
 use domicile_erasure::cascade_export::{self, CascadeExport};
 use domicile_erasure::coverage;
 use domicile_erasure::halving::ConnectorError;
@@ -23,19 +23,19 @@ use domicile_ledger::model::{Finding, Severity};
 /// How long erasures reuse the foreign keys of unlisted tables. MariaDB opens every table of a database to list them.
 pub(super) const FOREIGN_KEYS_MAX_AGE: Duration = Duration::from_secs(60);
 
-impl MySql {
+impl MySqlConnector {
     /// Returns the databases of the listed tables.
     fn databases(&self, default: &str) -> BTreeSet<String> {
         self.rules
             .iter()
-            .map(|rule| name(&rule.table, default).0)
+            .map(|rule| qualified_name(&rule.table, default).0)
             .collect()
     }
 
     /// Returns the foreign keys of all tables in those databases, read at most `max_age` ago.
     pub(super) async fn foreign_keys(
         &self,
-        connection: &mut Connection,
+        connection: &mut MySqlConnection,
         max_age: Duration,
     ) -> Result<Arc<ForeignKeyRows>, ConnectorError> {
         let mut cached = self.foreign_keys.lock().await;
@@ -47,11 +47,11 @@ impl MySql {
             let parameters = vec![Value::from(database)];
             rows.columns.extend(
                 connection
-                    .catalog_rows(FOREIGN_KEYS, parameters.clone())
+                    .catalog_rows(FOREIGN_KEYS_SQL, parameters.clone())
                     .await?,
             );
             rows.delete_rules
-                .extend(connection.catalog_rows(DELETE_RULES, parameters).await?);
+                .extend(connection.catalog_rows(DELETE_RULES_SQL, parameters).await?);
         }
         let rows = Arc::new(rows);
         *cached = Some((read_at, Arc::clone(&rows)));
@@ -62,83 +62,83 @@ impl MySql {
     /// to the user.
     pub(super) async fn missing_catalog_grant(
         &self,
-        connection: &mut Connection,
+        connection: &mut MySqlConnection,
     ) -> Result<Option<String>, ConnectorError> {
         let grants = connection.catalog_rows("SHOW GRANTS", Vec::new()).await?;
-        let grants: Vec<String> = grants.iter().map(|row| text(row, 0)).collect();
+        let grants: Vec<String> = grants.iter().map(|row| text_at(row, 0)).collect();
         let mut databases = self.databases(&connection.database).into_iter();
         let hidden =
-            databases.find(|database| !grants.iter().any(|grant| shows_all_keys(grant, database)));
-        Ok(hidden.map(|database| format!("GRANT REFERENCES ON {}.*", quote(&database))))
+            databases.find(|database| !grants.iter().any(|grant| grant_shows_all_keys(grant, database)));
+        Ok(hidden.map(|database| format!("GRANT REFERENCES ON {}.*", quote_identifier(&database))))
     }
 
     /// Adds the tables that a deletion would reach by `ON DELETE CASCADE` to freshly resolved rules
     /// and their catalog. The tables that `extra_tables` returns are added to the catalog only.
     pub(super) async fn add_cascades(
         &self,
-        connection: &mut Connection,
-        mut rules: Vec<Rule>,
-        mut seen: Catalogue,
-        more: impl Fn(&RuleGraph<'_>) -> BTreeSet<u32>,
-    ) -> Result<(Vec<Rule>, Catalogue, CascadeExport), ConnectorError> {
+        connection: &mut MySqlConnection,
+        mut rules: Vec<ResolvedRule>,
+        mut catalog: Catalog,
+        extra_tables: impl Fn(&RuleGraph<'_>) -> BTreeSet<u32>,
+    ) -> Result<(Vec<ResolvedRule>, Catalog, CascadeExport), ConnectorError> {
         let database = connection.database.clone();
-        let (cascading, others): (Vec<Name>, Vec<Name>) = {
-            let graph = graph(&self.rules, &seen, &database);
-            let named = |table| name(graph.table_name(table), &database);
-            let cascading = graph.cascades().into_iter().map(|key| named(key.child));
+        let (cascading, others): (Vec<QualifiedName>, Vec<QualifiedName>) = {
+            let graph = rule_graph(&self.rules, &catalog, &database);
+            let qualify = |table| qualified_name(graph.table_name(table), &database);
+            let cascading = graph.cascades().into_iter().map(|key| qualify(key.child));
             (
                 cascading.collect(),
-                more(&graph).into_iter().map(named).collect(),
+                extra_tables(&graph).into_iter().map(qualify).collect(),
             )
         };
         let tables = [cascading.as_slice(), &others].concat();
-        if tables.iter().any(|table| !seen.tables.contains_key(table)) {
-            (rules, seen) = self
-                .resolve(connection, FOREIGN_KEYS_MAX_AGE, tables)
+        if tables.iter().any(|table| !catalog.tables.contains_key(table)) {
+            (rules, catalog) = self
+                .resolve_with_catalog(connection, FOREIGN_KEYS_MAX_AGE, tables)
                 .await?;
         }
         for table in BTreeSet::from_iter(cascading) {
             let select = format!(
                 "SELECT * FROM {}.{} LIMIT 0",
-                quote(&table.0),
-                quote(&table.1)
+                quote_identifier(&table.0),
+                quote_identifier(&table.1)
             );
             // Without a primary key, a row that two rules find would be exported twice.
-            if !seen.tables.get(&table).is_some_and(has_exact_key)
-                || !may_run(connection, &select).await?
+            if !catalog.tables.get(&table).is_some_and(has_exact_key)
+                || !can_execute(connection, &select).await?
             {
-                let keys = seen.keys.iter_mut();
-                for key in keys.filter(|key| name(&key.table_name, &database) == table) {
+                let keys = catalog.keys.iter_mut();
+                for key in keys.filter(|key| qualified_name(&key.table_name, &database) == table) {
                     key.access = ReadAccess::KeyColumns;
                 }
             }
         }
-        let export = cascade_export::plan_cascade_export(&graph(&self.rules, &seen, &database));
+        let export = cascade_export::plan_cascade_export(&rule_graph(&self.rules, &catalog, &database));
         for cascade in &export.rules {
-            rules.push(cascade_rule(cascade, &seen, &database).map_err(ConnectorError::for_batch)?);
+            rules.push(cascade_rule(cascade, &catalog, &database).map_err(ConnectorError::for_batch)?);
         }
-        Ok((rules, seen, export))
+        Ok((rules, catalog, export))
     }
 
     /// Returns the findings about unlisted tables.
-    pub(super) async fn coverage(
+    pub(super) async fn coverage_findings(
         &self,
-        connection: &mut Connection,
-        rules: Vec<Rule>,
-        seen: Catalogue,
+        connection: &mut MySqlConnection,
+        rules: Vec<ResolvedRule>,
+        catalog: Catalog,
     ) -> Result<Vec<Finding>, ConnectorError> {
-        let (rules, seen, _) = self
-            .add_cascades(connection, rules, seen, coverage::unlisted_parents)
+        let (rules, catalog, _) = self
+            .add_cascades(connection, rules, catalog, coverage::unlisted_parents)
             .await?;
-        let columns = seen.tables.values().map(|table| {
+        let columns = catalog.tables.values().map(|table| {
             let names = BTreeSet::from_iter(table.columns.keys().cloned());
-            (table.number, Vec::from_iter(names))
+            (table.id, Vec::from_iter(names))
         });
         let mut findings = {
-            let graph = graph(&self.rules, &seen, &connection.database);
+            let graph = rule_graph(&self.rules, &catalog, &connection.database);
             let mut findings = coverage::findings(&graph, &columns.collect());
             for finding in coverage::restricting_key_findings(&graph) {
-                if findings.iter().all(|known| known.about != finding.about) {
+                if findings.iter().all(|existing| existing.about != finding.about) {
                     findings.push(finding);
                 }
             }
@@ -148,10 +148,10 @@ impl MySql {
             let columns: Vec<String> = referrer
                 .column_pairs
                 .iter()
-                .map(|(_, column)| quote(column))
+                .map(|(_, column)| quote_identifier(column))
                 .collect();
-            let (columns, table) = (columns.join(", "), in_statement(&referrer.name));
-            if !may_run(
+            let (columns, table) = (columns.join(", "), quote_table_name(&referrer.name));
+            if !can_execute(
                 connection,
                 &format!("SELECT {columns} FROM {table} LIMIT 0"),
             )
@@ -175,17 +175,17 @@ impl MySql {
 }
 
 /// Returns whether the server accepts a statement. Only a broken connection is an error.
-async fn may_run(connection: &mut Connection, sql: &str) -> Result<bool, ConnectorError> {
-    match connection.run(sql, "check a privilege").await {
+async fn can_execute(connection: &mut MySqlConnection, sql: &str) -> Result<bool, ConnectorError> {
+    match connection.execute(sql, "check a privilege").await {
         Ok(()) => Ok(true),
-        Err(fault) if fault.connection_broken => Err(fault),
+        Err(error) if error.connection_broken => Err(error),
         Err(_) => Ok(false),
     }
 }
 
 /// Returns whether a line of `SHOW GRANTS` makes the foreign keys of all tables of a database
 /// visible. MariaDB hides a key's delete rule from a user who has only SELECT.
-fn shows_all_keys(grant: &str, database: &str) -> bool {
+fn grant_shows_all_keys(grant: &str, database: &str) -> bool {
     let Some((privileges, object)) = grant
         .strip_prefix("GRANT ")
         .and_then(|g| g.split_once(" ON "))
@@ -195,7 +195,7 @@ fn shows_all_keys(grant: &str, database: &str) -> bool {
     // A backslash escapes the wildcards `_` and `%` in a database's name.
     let object = object.replace('\\', "");
     let covers =
-        object.starts_with("*.* ") || object.starts_with(&format!("{}.* ", quote(database)));
+        object.starts_with("*.* ") || object.starts_with(&format!("{}.* ", quote_identifier(database)));
     let sufficient = ["ALL PRIVILEGES", "REFERENCES", "INSERT", "UPDATE", "DELETE"];
     covers
         && privileges
@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_grant_on_the_whole_database_shows_all_foreign_keys() {
+    fn only_database_wide_grant_shows_all_foreign_keys() {
         for (grant, expected) in [
             ("GRANT REFERENCES ON `my\\_shop`.* TO `w`@`%`", true),
             ("GRANT SELECT, DELETE ON `my_shop`.* TO `w`@`%`", true),
@@ -219,7 +219,7 @@ mod tests {
             ("GRANT REFERENCES ON `other`.* TO `w`@`%`", false),
             ("GRANT `eraser` TO `w`@`%`", false),
         ] {
-            assert_eq!(shows_all_keys(grant, "my_shop"), expected, "{grant}");
+            assert_eq!(grant_shows_all_keys(grant, "my_shop"), expected, "{grant}");
         }
     }
 }

@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 
 use mysql_async::{Row, Value};
 
-use super::connection::Connection;
-use super::erasing::these;
-use super::finding::{Asked, KeyedRows, row_name, searches};
-use super::rules::Rule;
-use super::{MySql, in_statement, quote};
+use super::connection::MySqlConnection;
+use super::erasing::primary_key_condition;
+use super::finding::{SearchCriteria, KeyedRows, row_key_string, rule_queries};
+use super::rules::ResolvedRule;
+use super::{MySqlConnector, quote_table_name, quote_identifier};
 use domicile_erasure::halving::ConnectorError;
 use domicile_erasure::joins::{Referrer, RuleJoins, dependency_order};
 
@@ -23,14 +23,14 @@ pub(super) enum Locking {
     None,
 }
 
-impl MySql {
+impl MySqlConnector {
     /// Records in `criteria` the rows that each `referencedBy` rule erases. Returns the pairs of
     /// rule index and data subject index for which a shared row is kept.
     pub(super) async fn collect_unshared_rows(
         &self,
-        connection: &mut Connection,
-        rules: &[Rule],
-        asked: &mut Asked,
+        connection: &mut MySqlConnection,
+        rules: &[ResolvedRule],
+        criteria: &mut SearchCriteria,
         locking: Locking,
     ) -> Result<BTreeSet<(usize, usize)>, ConnectorError> {
         let mut kept = BTreeSet::new();
@@ -41,7 +41,7 @@ impl MySql {
             return Ok(kept);
         }
         let joins = rules.iter().map(|rule| RuleJoins {
-            joins: rule.follows.clone(),
+            joins: rule.joins.clone(),
             exclusions: rule.exclusions.clone(),
             clears_reference: rule.clears_reference,
         });
@@ -53,44 +53,44 @@ impl MySql {
                 continue;
             };
             let mut rows = self
-                .keyed_rows(connection, rules, asked, &[index], locking)
+                .find_keyed_rows(connection, rules, criteria, &[index], locking)
                 .await?;
             for referrer in &rule.exclusions.referrers {
                 if rows.is_empty() {
                     break;
                 }
-                let own = self
-                    .keyed_rows(connection, rules, asked, &referrer.own_rules, Locking::None)
+                let own_rows = self
+                    .find_keyed_rows(connection, rules, criteria, &referrer.own_rules, Locking::None)
                     .await?;
-                let own_key = referrer.own_rules.first().and_then(|at| rules.get(*at));
+                let own_rule = referrer.own_rules.first().and_then(|at| rules.get(*at));
                 let (sql, parameters) =
-                    shared_rows_query(rule, &rows, referrer, own_key.map(|r| (r, &own)));
-                let take = |row: Row| {
-                    let shared = rows.remove(&row_name(&row.unwrap()));
+                    shared_rows_query(rule, &rows, referrer, own_rule.map(|r| (r, &own_rows)));
+                let on_row = |row: Row| {
+                    let shared = rows.remove(&row_key_string(&row.unwrap()));
                     kept.extend(
                         shared
                             .into_iter()
-                            .flat_map(|(_, people)| people)
-                            .map(|person| (index, person)),
+                            .flat_map(|(_, owners)| owners)
+                            .map(|subject_index| (index, subject_index)),
                     );
                     true
                 };
-                let doing = format!("check whether rows of {} are shared", rule.name);
+                let action = format!("check whether rows of {} are shared", rule.name);
                 connection
-                    .each(&sql, parameters, self.patience(), &doing, take)
+                    .for_each_row(&sql, parameters, self.query_timeout(), &action, on_row)
                     .await?;
             }
-            asked.collected.insert(index, rows);
+            criteria.collected.insert(index, rows);
         }
         Ok(kept)
     }
 
     /// Returns the rows that any of the given rules of one table finds.
-    async fn keyed_rows(
+    async fn find_keyed_rows(
         &self,
-        connection: &mut Connection,
-        rules: &[Rule],
-        asked: &Asked,
+        connection: &mut MySqlConnection,
+        rules: &[ResolvedRule],
+        criteria: &SearchCriteria,
         indexes: &[usize],
         locking: Locking,
     ) -> Result<KeyedRows, ConnectorError> {
@@ -101,24 +101,24 @@ impl MySql {
             ""
         };
         for (index, rule) in indexes.iter().filter_map(|at| Some((*at, rules.get(*at)?))) {
-            let (key, doing) = (rule.selected_key("t0"), format!("read {}", rule.name));
-            for search in searches(rules, asked, index) {
-                let (sql, parameters) = search.select(&key, &[]);
-                let take = |row: Row| {
+            let (key, action) = (rule.key_expressions("t0"), format!("read {}", rule.name));
+            for query in rule_queries(rules, criteria, index) {
+                let (sql, parameters) = query.to_sql(&key, &[]);
+                let on_row = |row: Row| {
                     let mut row = row.unwrap();
-                    let people = search.people(&row.split_off(key.len()));
-                    if !people.is_empty() {
-                        let entry = rows.entry(row_name(&row));
+                    let owners = query.owners(&row.split_off(key.len()));
+                    if !owners.is_empty() {
+                        let entry = rows.entry(row_key_string(&row));
                         entry
                             .or_insert_with(|| (row, BTreeSet::new()))
                             .1
-                            .extend(people);
+                            .extend(owners);
                     }
                     true
                 };
                 let sql = format!("SELECT {sql}{lock}");
                 connection
-                    .each(&sql, parameters, self.patience(), &doing, take)
+                    .for_each_row(&sql, parameters, self.query_timeout(), &action, on_row)
                     .await?;
             }
         }
@@ -129,31 +129,31 @@ impl MySql {
 /// Builds a query for the keys of those `rows` that the referrer references from a row other than
 /// the data subjects' `own` rows.
 fn shared_rows_query(
-    rule: &Rule,
+    rule: &ResolvedRule,
     rows: &KeyedRows,
     referrer: &Referrer,
-    own: Option<(&Rule, &KeyedRows)>,
+    own: Option<(&ResolvedRule, &KeyedRows)>,
 ) -> (String, Vec<Value>) {
-    let among = |rule: &Rule, rows: &KeyedRows, alias| {
+    let key_condition = |rule: &ResolvedRule, rows: &KeyedRows, alias| {
         let keys: Vec<&[Value]> = rows.values().map(|(key, _)| key.as_slice()).collect();
-        these(&rule.key, &keys, alias)
+        primary_key_condition(&rule.primary_key, &keys, alias)
     };
-    let (candidates, mut parameters) = among(rule, rows, "t0.");
+    let (candidates, mut parameters) = key_condition(rule, rows, "t0.");
     let links = referrer.column_pairs.iter();
-    let mut refers: Vec<String> = links
-        .map(|(ours, theirs)| format!("r.{} = t0.{}", quote(theirs), quote(ours)))
+    let mut conditions: Vec<String> = links
+        .map(|(referenced, referencing)| format!("r.{} = t0.{}", quote_identifier(referencing), quote_identifier(referenced)))
         .collect();
     if let Some((rule, own)) = own.filter(|(_, own)| !own.is_empty()) {
-        let (is_own, keys) = among(rule, own, "r.");
-        refers.push(format!("NOT ({is_own})"));
+        let (is_own, keys) = key_condition(rule, own, "r.");
+        conditions.push(format!("NOT ({is_own})"));
         parameters.extend(keys);
     }
     let sql = format!(
         "SELECT {} FROM {} AS t0 WHERE ({candidates}) AND EXISTS (SELECT 1 FROM {} AS r WHERE {})",
-        rule.selected_key("t0").join(", "),
-        rule.table,
-        in_statement(&referrer.name),
-        refers.join(" AND ")
+        rule.key_expressions("t0").join(", "),
+        rule.quoted_table,
+        quote_table_name(&referrer.name),
+        conditions.join(" AND ")
     );
     (sql, parameters)
 }

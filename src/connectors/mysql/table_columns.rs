@@ -4,32 +4,32 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mysql_async::{Row, Value};
 
-use super::MySql;
-use super::catalogue::{Name, text};
-use super::connection::Connection;
+use super::MySqlConnector;
+use super::catalogue::{QualifiedName, text_at};
+use super::connection::MySqlConnection;
 use super::related_tables::FOREIGN_KEYS_MAX_AGE;
-use super::rules::{graph, name};
+use super::rules::{rule_graph, qualified_name};
 use domicile_erasure::export::TableColumns;
 use domicile_ledger::failure::TargetError;
 
-impl MySql {
+impl MySqlConnector {
     pub(super) async fn read_table_columns(
         &self,
         more_tables: &[String],
     ) -> Result<Vec<TableColumns>, TargetError> {
-        let application = "domicile-rights-catalog";
-        let mut connection = Connection::open(&self.credentials, &self.limits, application).await?;
+        let program_name = "domicile-rights-catalog";
+        let mut connection = MySqlConnection::open(&self.credentials_dir, &self.limits, program_name).await?;
         let database = connection.database.clone();
         let rules = self.rules.iter();
-        let mut exported: BTreeSet<Name> = rules.map(|rule| name(&rule.table, &database)).collect();
-        match Box::pin(self.resolve(&mut connection, FOREIGN_KEYS_MAX_AGE, Vec::new())).await {
-            Ok((_, seen)) => {
-                let graph = graph(&self.rules, &seen, &database);
+        let mut exported: BTreeSet<QualifiedName> = rules.map(|rule| qualified_name(&rule.table, &database)).collect();
+        match Box::pin(self.resolve_with_catalog(&mut connection, FOREIGN_KEYS_MAX_AGE, Vec::new())).await {
+            Ok((_, catalog)) => {
+                let graph = rule_graph(&self.rules, &catalog, &database);
                 for key in graph.cascades() {
-                    exported.insert(name(graph.table_name(key.child), &database));
+                    exported.insert(qualified_name(graph.table_name(key.child), &database));
                 }
             }
-            Err(fault) if fault.connection_broken => return Err(fault.failure),
+            Err(error) if error.connection_broken => return Err(error.failure),
             // The rule check and the export report rules that cannot be resolved.
             Err(_) => {}
         }
@@ -39,21 +39,21 @@ impl MySql {
             "SELECT TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME FROM information_schema.COLUMNS WHERE TABLE_NAME IN ({})",
             vec!["?"; names.len()].join(", ")
         );
-        let mut tables: BTreeMap<Name, Vec<String>> = BTreeMap::new();
+        let mut tables: BTreeMap<QualifiedName, Vec<String>> = BTreeMap::new();
         let collect = |row: Row| {
             let row = row.unwrap();
-            let columns = tables.entry((text(&row, 0), text(&row, 1))).or_default();
-            columns.push(text(&row, 2));
+            let columns = tables.entry((text_at(&row, 0), text_at(&row, 1))).or_default();
+            columns.push(text_at(&row, 2));
             true
         };
-        let query = connection.each(
+        let query = connection.for_each_row(
             &sql,
             names,
             self.limits.response,
             "read the column names",
             collect,
         );
-        query.await.map_err(|fault| fault.failure)?;
+        query.await.map_err(|error| error.failure)?;
         let tables = tables.into_iter().map(|(name, columns)| TableColumns {
             exported: exported.contains(&name),
             schema: name.0,

@@ -10,34 +10,34 @@ use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 
-use super::connection::{Connection, Refusal, understand};
-use super::stream::{Means, Stream};
+use super::connection::{NatsConnection, JetStreamApiError, parse_response};
+use super::stream::{ErasureMethods, StreamInfo};
 use super::subjects::matches;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
-const NO_STREAM: u32 = 10059;
-const NO_MESSAGE: u32 = 10037;
+const ERR_STREAM_NOT_FOUND: u32 = 10059;
+const ERR_MESSAGE_NOT_FOUND: u32 = 10037;
 /// Maximum number of messages per filter to delete, and thereby overwrite, one by one. That would
 /// take minutes for more, so the rest is purged if the stream allows it.
-const MOST: u64 = 10_000;
+const MAX_INDIVIDUAL_DELETES: u64 = 10_000;
 /// Pages of subjects overlap by this many entries. Subjects are added and removed between requests,
 /// so entries at a page boundary could otherwise be missed.
-const OVERLAP: usize = 10_000;
+const SUBJECT_PAGE_OVERLAP: usize = 10_000;
 
 #[derive(Deserialize)]
-struct Found<M> {
+struct GetMessageResponse<M> {
     message: M,
 }
 
 #[derive(Deserialize)]
-struct Message {
+struct MessageMetadata {
     subject: String,
     seq: u64,
 }
 
 /// A stored message with its headers and payload.
 #[derive(Debug, Deserialize)]
-pub struct Whole {
+pub struct StoredMessage {
     pub subject: String,
     /// The sequence number in the stream.
     pub seq: u64,
@@ -52,20 +52,20 @@ pub struct Whole {
 }
 
 #[derive(Deserialize)]
-struct Purged {
+struct PurgeResponse {
     #[serde(default)]
     purged: u64,
 }
 
 #[derive(Deserialize)]
-struct Streams {
+struct StreamListResponse {
     #[serde(default)]
     total: usize,
-    streams: Option<Vec<Stream>>,
+    streams: Option<Vec<StreamInfo>>,
 }
 
 #[derive(Deserialize)]
-struct Page<'a> {
+struct SubjectsPage<'a> {
     #[serde(default)]
     total: usize,
     #[serde(borrow)]
@@ -75,209 +75,209 @@ struct Page<'a> {
 #[derive(Deserialize)]
 struct StreamState<'a> {
     #[serde(borrow)]
-    subjects: Option<HashMap<Name<'a>, IgnoredAny>>,
+    subjects: Option<HashMap<SubjectName<'a>, IgnoredAny>>,
 }
 
 /// Borrows from the response where possible, because a page has up to 100,000 subjects.
 #[derive(PartialEq, Eq, Hash, Deserialize)]
-struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
+struct SubjectName<'a>(#[serde(borrow)] Cow<'a, str>);
 
 /// The number of erased messages, by method.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Erased {
+pub struct EraseCounts {
     /// Messages that were deleted individually, which overwrites them.
     pub deleted: u64,
     /// Messages that were purged, which does not overwrite them.
     pub purged: u64,
 }
 
-impl Erased {
-    pub fn all(self) -> u64 {
+impl EraseCounts {
+    pub fn total(self) -> u64 {
         self.deleted + self.purged
     }
 }
 
-impl Connection {
+impl NatsConnection {
     /// Fetches the configuration and state of the target's stream.
-    pub async fn about(&self) -> Result<Stream, TargetError> {
-        let answer = self.ask(&self.question("INFO"), &json!({})).await?;
-        answer.map_err(|e| self.refused(e, "get stream info"))
+    pub async fn stream_info(&self) -> Result<StreamInfo, TargetError> {
+        let response = self.request(&self.stream_endpoint("INFO"), &json!({})).await?;
+        response.map_err(|e| self.map_error(e, "get stream info"))
     }
 
     /// Lists all streams of the account.
-    pub async fn streams(&self) -> Result<Vec<Stream>, TargetError> {
-        let mut all = Vec::new();
+    pub async fn list_streams(&self) -> Result<Vec<StreamInfo>, TargetError> {
+        let mut all_streams = Vec::new();
         loop {
-            let from = json!({"offset": all.len()});
-            let answer = self.ask::<Streams>("STREAM.LIST", &from).await?;
-            let page = answer.map_err(|e| self.refused(e, "list the account's streams"))?;
+            let request = json!({"offset": all_streams.len()});
+            let response = self.request::<StreamListResponse>("STREAM.LIST", &request).await?;
+            let page = response.map_err(|e| self.map_error(e, "list the account's streams"))?;
             let streams = page.streams.unwrap_or_default();
-            let end = streams.is_empty();
-            all.extend(streams);
-            if end || all.len() >= page.total {
-                return Ok(all);
+            let is_last_page = streams.is_empty();
+            all_streams.extend(streams);
+            if is_last_page || all_streams.len() >= page.total {
+                return Ok(all_streams);
             }
         }
     }
 
     /// Calls `visit` for every subject that matches `filter` and has messages. A subject may be
     /// visited more than once.
-    pub async fn subjects(&self, filter: &str, mut show: impl FnMut(&str)) -> Result<(), TargetError> {
+    pub async fn for_each_subject(&self, filter: &str, mut visit: impl FnMut(&str)) -> Result<(), TargetError> {
         let mut offset = 0;
         loop {
-            let from = json!({"subjects_filter": filter, "offset": offset});
-            let answer = self.ask_text(&self.question("INFO"), &from).await?;
-            let text = answer.map_err(|e| self.refused(e, "list subjects"))?;
-            let page: Page<'_> = understand(&text)?;
+            let request = json!({"subjects_filter": filter, "offset": offset});
+            let response = self.request_raw(&self.stream_endpoint("INFO"), &request).await?;
+            let payload = response.map_err(|e| self.map_error(e, "list subjects"))?;
+            let page: SubjectsPage<'_> = parse_response(&payload)?;
             let subjects = page.state.subjects.unwrap_or_default();
-            for Name(subject) in subjects.keys() {
-                show(subject);
+            for SubjectName(subject) in subjects.keys() {
+                visit(subject);
             }
             if subjects.is_empty() || offset + subjects.len() >= page.total {
                 return Ok(());
             }
-            offset += subjects.len().saturating_sub(OVERLAP).max(1);
+            offset += subjects.len().saturating_sub(SUBJECT_PAGE_OVERLAP).max(1);
         }
     }
 
     /// Returns whether any message matches `filter`.
-    pub async fn has(&self, filter: &str) -> Result<bool, TargetError> {
-        let last = json!({"last_by_subj": filter});
-        let found: Option<IgnoredAny> = self.find(&last).await?;
+    pub async fn has_message(&self, filter: &str) -> Result<bool, TargetError> {
+        let request = json!({"last_by_subj": filter});
+        let found: Option<IgnoredAny> = self.get_message(&request).await?;
         Ok(found.is_some())
     }
 
     /// Returns the subject of the last message that matches `filter`.
-    pub async fn last(&self, filter: &str) -> Result<Option<String>, TargetError> {
-        let last = json!({"last_by_subj": filter});
-        let found: Option<Message> = self.find(&last).await?;
+    pub async fn last_subject(&self, filter: &str) -> Result<Option<String>, TargetError> {
+        let request = json!({"last_by_subj": filter});
+        let found: Option<MessageMetadata> = self.get_message(&request).await?;
         Ok(found.map(|message| message.subject))
     }
 
     /// Returns the first message that matches `filter`, starting at sequence number `start_seq`.
-    pub async fn next(&self, filter: &str, from: u64) -> Result<Option<Whole>, TargetError> {
-        let next = json!({"next_by_subj": filter, "seq": from});
-        let found: Option<Whole> = self.find(&next).await?;
+    pub async fn next_message(&self, filter: &str, start_seq: u64) -> Result<Option<StoredMessage>, TargetError> {
+        let request = json!({"next_by_subj": filter, "seq": start_seq});
+        let found: Option<StoredMessage> = self.get_message(&request).await?;
         match found {
-            Some(message) if !matches(filter, &message.subject) => Err(another()),
+            Some(message) if !matches(filter, &message.subject) => Err(filter_mismatch_error()),
             found => Ok(found),
         }
     }
 
     /// Erases all messages that match `filter`.
-    pub async fn erase(&self, filter: &str, means: Means) -> Result<Erased, TargetError> {
-        let mut erased = Erased::default();
-        match self.erase_counting(filter, means, &mut erased).await {
+    pub async fn erase(&self, filter: &str, methods: ErasureMethods) -> Result<EraseCounts, TargetError> {
+        let mut erased = EraseCounts::default();
+        match self.delete_or_purge(filter, methods, &mut erased).await {
             Ok(()) => Ok(erased),
-            Err(failure) if erased.all() > 0 => Err(failure.mark_maybe_applied()),
-            Err(failure) => Err(failure),
+            Err(error) if erased.total() > 0 => Err(error.mark_maybe_applied()),
+            Err(error) => Err(error),
         }
     }
 
-    async fn erase_counting(
+    async fn delete_or_purge(
         &self,
         filter: &str,
-        means: Means,
-        erased: &mut Erased,
+        methods: ErasureMethods,
+        erased: &mut EraseCounts,
     ) -> Result<(), TargetError> {
-        let mut from = 1;
-        let mut refused: Option<(u64, TargetError)> = None;
-        while means.delete && (erased.deleted < MOST || !means.purge) {
-            let next = json!({"next_by_subj": filter, "seq": from});
-            let Some(message) = self.find::<Message>(&next).await? else {
+        let mut start_seq = 1;
+        let mut failed_delete: Option<(u64, TargetError)> = None;
+        while methods.delete && (erased.deleted < MAX_INDIVIDUAL_DELETES || !methods.purge) {
+            let get_request = json!({"next_by_subj": filter, "seq": start_seq});
+            let Some(message) = self.get_message::<MessageMetadata>(&get_request).await? else {
                 return Ok(());
             };
             if !matches(filter, &message.subject) {
-                return Err(another());
+                return Err(filter_mismatch_error());
             }
             // A delete can fail because a consumer removed the message first. If the message still
             // exists, the error is real.
-            if let Some((_, failure)) = refused.take_if(|(seq, _)| *seq == message.seq) {
-                return Err(failure);
+            if let Some((_, error)) = failed_delete.take_if(|(seq, _)| *seq == message.seq) {
+                return Err(error);
             }
-            let one = json!({"seq": message.seq});
+            let delete_request = json!({"seq": message.seq});
             match self
-                .ask::<IgnoredAny>(&self.question("MSG.DELETE"), &one)
+                .request::<IgnoredAny>(&self.stream_endpoint("MSG.DELETE"), &delete_request)
                 .await?
             {
                 Ok(_) => {
                     erased.deleted += 1;
-                    from = message.seq + 1;
+                    start_seq = message.seq + 1;
                 }
                 Err(e) => {
-                    from = message.seq;
-                    refused = Some((from, self.refused(e, "delete a message")));
+                    start_seq = message.seq;
+                    failed_delete = Some((start_seq, self.map_error(e, "delete a message")));
                 }
             }
         }
-        let of = json!({"filter": filter});
-        let answer = self.ask::<Purged>(&self.question("PURGE"), &of).await?;
-        let purged = answer.map_err(|e| self.refused(e, "purge a subject"))?;
+        let purge_request = json!({"filter": filter});
+        let response = self.request::<PurgeResponse>(&self.stream_endpoint("PURGE"), &purge_request).await?;
+        let purged = response.map_err(|e| self.map_error(e, "purge a subject"))?;
         erased.purged += purged.purged;
         Ok(())
     }
 
     /// Sends each request that an erasure needs, in a form that matches no message. Returns the
     /// errors of those that the user may not send.
-    pub async fn try_rights(&self, nobody: &str) -> Result<Vec<TargetError>, TargetError> {
-        let mut refused = Vec::new();
-        for (question, of) in [
-            ("MSG.GET", json!({"last_by_subj": nobody})),
+    pub async fn check_permissions(&self, unused_subject: &str) -> Result<Vec<TargetError>, TargetError> {
+        let mut denied = Vec::new();
+        for (operation, request) in [
+            ("MSG.GET", json!({"last_by_subj": unused_subject})),
             // Sequence numbers start at 1.
             ("MSG.DELETE", json!({"seq": 0})),
-            ("PURGE", json!({"filter": nobody})),
+            ("PURGE", json!({"filter": unused_subject})),
         ] {
-            match self.ask::<IgnoredAny>(&self.question(question), &of).await {
+            match self.request::<IgnoredAny>(&self.stream_endpoint(operation), &request).await {
                 Ok(_) => {}
-                Err(failure) if failure.reason == FailureReason::Refused => refused.push(failure),
-                Err(failure) => return Err(failure),
+                Err(error) if error.reason == FailureReason::Refused => denied.push(error),
+                Err(error) => return Err(error),
             }
         }
-        Ok(refused)
+        Ok(denied)
     }
 
-    async fn find<M: DeserializeOwned>(&self, which: &Value) -> Result<Option<M>, TargetError> {
-        let question = self.question("MSG.GET");
-        match self.ask::<Found<M>>(&question, which).await? {
+    async fn get_message<M: DeserializeOwned>(&self, request: &Value) -> Result<Option<M>, TargetError> {
+        let endpoint = self.stream_endpoint("MSG.GET");
+        match self.request::<GetMessageResponse<M>>(&endpoint, request).await? {
             Ok(found) => Ok(Some(found.message)),
-            Err(e) if e.err_code == NO_MESSAGE => Ok(None),
-            Err(e) => Err(self.refused(e, "read a message")),
+            Err(e) if e.err_code == ERR_MESSAGE_NOT_FOUND => Ok(None),
+            Err(e) => Err(self.map_error(e, "read a message")),
         }
     }
 
-    fn question(&self, what: &str) -> String {
-        format!("STREAM.{what}.{}", self.stream)
+    fn stream_endpoint(&self, operation: &str) -> String {
+        format!("STREAM.{operation}.{}", self.stream)
     }
 
-    fn refused(&self, error: Refusal, doing: &str) -> TargetError {
-        api_failure(&self.stream, error, doing)
+    fn map_error(&self, error: JetStreamApiError, action: &str) -> TargetError {
+        map_api_error(&self.stream, error, action)
     }
 }
 
 /// Converts an error of the JetStream API. `legacy_text::unlisted_streams` expects the error code at the end of the message.
-pub fn api_failure(stream: &str, error: Refusal, doing: &str) -> TargetError {
-    if error.err_code == NO_STREAM {
-        let words = format!(
+pub fn map_api_error(stream: &str, error: JetStreamApiError, action: &str) -> TargetError {
+    if error.err_code == ERR_STREAM_NOT_FOUND {
+        let message = format!(
             "JetStream stream {stream} does not exist; create it or correct the stream name in the workflow"
         );
-        return TargetError::new(FailureReason::Missing, words);
+        return TargetError::new(FailureReason::Missing, message);
     }
     if error.code == 503 {
-        let words = format!(
-            "failed to {doing} (target stream {stream}): JetStream is unavailable or not enabled for the NATS user's account"
+        let message = format!(
+            "failed to {action} (target stream {stream}): JetStream is unavailable or not enabled for the NATS user's account"
         );
-        return TargetError::new(FailureReason::Unreachable, words);
+        return TargetError::new(FailureReason::Unreachable, message);
     }
-    let words = format!(
-        "failed to {doing} (target stream {stream}): JetStream returned error code {}",
+    let message = format!(
+        "failed to {action} (target stream {stream}): JetStream returned error code {}",
         error.err_code
     );
-    TargetError::new(FailureReason::Refused, words)
+    TargetError::new(FailureReason::Refused, message)
 }
 
 /// Returns the error for a message that does not match the filter, and may thus belong to another
 /// data subject.
-fn another() -> TargetError {
-    let words = "the NATS server returned a message that does not match the subject filter; NATS 2.9 or later is required";
-    TargetError::new(FailureReason::Protocol, words)
+fn filter_mismatch_error() -> TargetError {
+    let message = "the NATS server returned a message that does not match the subject filter; NATS 2.9 or later is required";
+    TargetError::new(FailureReason::Protocol, message)
 }

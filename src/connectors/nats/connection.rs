@@ -20,35 +20,35 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::watch;
 
-use super::Nats;
-use super::address::{Address, Login};
+use super::NatsConnector;
+use super::address::{NatsUrl, NatsCredentials};
 use domicile_buckets::tls::{URL_SECRET_REMEDY, tls_failure};
 use domicile_erasure::credentials::read_url_and_ca;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// A connection to a NATS server. Clones share the connection.
 #[derive(Clone)]
-pub struct Connection {
+pub struct NatsConnection {
     client: Client,
-    hindrances: watch::Receiver<Hindrances>,
+    async_errors: watch::Receiver<AsyncErrors>,
     /// The name of the target's stream.
     pub stream: Arc<str>,
-    answer: Duration,
+    response_timeout: Duration,
 }
 
 /// The asynchronous errors that prevent requests from getting a response.
 #[derive(Default)]
-struct Hindrances {
-    broken: bool,
+struct AsyncErrors {
+    disconnected: bool,
     /// The subjects that the user may not publish to, in lowercase.
-    refused: BTreeSet<String>,
+    publish_denied: BTreeSet<String>,
     /// Whether the user may not subscribe to replies.
-    deaf: bool,
+    subscribe_denied: bool,
 }
 
 /// An error from the JetStream API. Its description is not parsed, because it may quote a subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-pub struct Refusal {
+pub struct JetStreamApiError {
     /// An HTTP-like status code.
     #[serde(default)]
     pub code: u16,
@@ -59,156 +59,156 @@ pub struct Refusal {
 
 #[derive(Deserialize)]
 struct ApiResponse {
-    error: Option<Refusal>,
+    error: Option<JetStreamApiError>,
 }
 
-impl Hindrances {
-    fn take(&mut self, event: &Event) {
+impl AsyncErrors {
+    fn record(&mut self, event: &Event) {
         match event {
-            Event::Disconnected | Event::Closed => self.broken = true,
+            Event::Disconnected | Event::Closed => self.disconnected = true,
             Event::ServerError(ServerError::Other(text)) => {
                 // Permissions Violation for Publish to "$JS.API.STREAM.PURGE.ORDERS"
                 let text = text.to_lowercase();
                 if text.contains("permissions violation for publish") {
-                    self.refused
+                    self.publish_denied
                         .extend(text.split('"').nth(1).map(str::to_owned));
                 } else if text.contains("permissions violation for subscription") {
-                    self.deaf = true;
+                    self.subscribe_denied = true;
                 }
             }
             _ => {}
         }
     }
 
-    fn of(&self, subject: &str) -> Option<TargetError> {
-        if self.broken {
-            return Some(broken());
+    fn error_for(&self, subject: &str) -> Option<TargetError> {
+        if self.disconnected {
+            return Some(connection_lost_error());
         }
-        let words = if self.deaf {
+        let message = if self.subscribe_denied {
             "the NATS user is not permitted to receive replies; allow it to subscribe to _INBOX.>"
                 .to_owned()
-        } else if self.refused.contains(&subject.to_lowercase()) {
+        } else if self.publish_denied.contains(&subject.to_lowercase()) {
             format!(
                 "the NATS user is not permitted to publish to {subject}; add that subject to its publish permissions"
             )
         } else {
             return None;
         };
-        Some(TargetError::new(FailureReason::Refused, words))
+        Some(TargetError::new(FailureReason::Refused, message))
     }
 }
 
-impl Nats {
+impl NatsConnector {
     /// Opens a new connection with the target's current credentials.
-    pub(super) async fn connect(&self) -> Result<Connection, TargetError> {
-        let (url, ca) = read_url_and_ca(&self.credentials)?;
-        let setup = |words: &str| TargetError::new(FailureReason::Credentials, words);
-        let address = Address::understand(&url).ok_or_else(|| {
-            setup(
+    pub(super) async fn connect(&self) -> Result<NatsConnection, TargetError> {
+        let (url, ca) = read_url_and_ca(&self.credentials_dir)?;
+        let credentials_error = |message: &str| TargetError::new(FailureReason::Credentials, message);
+        let nats_url = NatsUrl::parse(&url).ok_or_else(|| {
+            credentials_error(
                 "failed to parse the NATS URL: expected nats://USER:PASSWORD@HOST:PORT or tls://…, with special characters in the \
                  password percent-encoded",
             )
         })?;
-        let (sender, hindrances) = watch::channel(Hindrances::default());
+        let (sender, async_errors) = watch::channel(AsyncErrors::default());
         let sender = Arc::new(sender);
-        let count = address.hosts.len().max(1);
-        let each = self.limits.connect / u32::try_from(count).unwrap_or(u32::MAX);
+        let count = nats_url.hosts.len().max(1);
+        let host_timeout = self.limits.connect / u32::try_from(count).unwrap_or(u32::MAX);
         let mut options = ConnectOptions::new()
             .name("domicile")
-            .connection_timeout(each)
+            .connection_timeout(host_timeout)
             // Reconnecting cannot be disabled. The minimum is one attempt per host.
             .max_reconnects(count)
             .ignore_discovered_servers()
             .event_callback(move |event| {
-                sender.send_modify(|hindrances| hindrances.take(&event));
+                sender.send_modify(|async_errors| async_errors.record(&event));
                 std::future::ready(())
             });
-        options = match address.login {
-            Login::Anybody => options,
-            Login::Token(token) => options.token(token),
-            Login::User(user, password) => options.user_and_password(user, password),
+        options = match nats_url.credentials {
+            NatsCredentials::Anonymous => options,
+            NatsCredentials::Token(token) => options.token(token),
+            NatsCredentials::UserPassword(user, password) => options.user_and_password(user, password),
         };
         options = match tls_client_config(ca.as_deref(), None) {
-            Ok(tls) if address.tls => options.tls_client_config(tls).require_tls(true),
+            Ok(tls) if nats_url.tls => options.tls_client_config(tls).require_tls(true),
             // Use TLS if the server requires it.
             Ok(tls) => options.tls_client_config(tls).tls_optional(),
-            Err(words) if address.tls || ca.is_some() => return Err(setup(&words)),
+            Err(message) if nats_url.tls || ca.is_some() => return Err(credentials_error(&message)),
             Err(_) => options,
         };
-        let connecting = Box::pin(options.connect(address.hosts));
+        let connecting = Box::pin(options.connect(nats_url.hosts));
         let client = match tokio::time::timeout(self.limits.connect, connecting).await {
             Ok(Ok(client)) => client,
             Ok(Err(e)) => {
-                let failure = tls_failure(&e, URL_SECRET_REMEDY);
-                return Err(failure.unwrap_or_else(|| unconnected(e.kind(), each)));
+                let tls_error = tls_failure(&e, URL_SECRET_REMEDY);
+                return Err(tls_error.unwrap_or_else(|| map_connect_error(e.kind(), host_timeout)));
             }
-            Err(_) => return Err(silence(self.limits.connect)),
+            Err(_) => return Err(connect_timeout_error(self.limits.connect)),
         };
-        Ok(Connection {
+        Ok(NatsConnection {
             client,
-            hindrances,
+            async_errors,
             stream: self.stream.clone(),
-            answer: self.limits.response,
+            response_timeout: self.limits.response,
         })
     }
 }
 
-impl Connection {
-    pub fn is_whole(&self) -> bool {
-        !self.hindrances.borrow().broken && self.client.connection_state() == State::Connected
+impl NatsConnection {
+    pub fn is_usable(&self) -> bool {
+        !self.async_errors.borrow().disconnected && self.client.connection_state() == State::Connected
     }
 
     /// Sends a JetStream API request, and parses the response. The inner error is an error that the
     /// API returned.
-    pub async fn ask<T: DeserializeOwned>(
+    pub async fn request<T: DeserializeOwned>(
         &self,
-        question: &str,
-        of: &Value,
-    ) -> Result<Result<T, Refusal>, TargetError> {
-        match self.ask_text(question, of).await? {
-            Ok(text) => understand(&text).map(Ok),
-            Err(refusal) => Ok(Err(refusal)),
+        endpoint: &str,
+        body: &Value,
+    ) -> Result<Result<T, JetStreamApiError>, TargetError> {
+        match self.request_raw(endpoint, body).await? {
+            Ok(payload) => parse_response(&payload).map(Ok),
+            Err(api_error) => Ok(Err(api_error)),
         }
     }
 
     /// Like [`Self::request`], but returns the response payload unparsed.
-    pub async fn ask_text(
+    pub async fn request_raw(
         &self,
-        question: &str,
-        of: &Value,
-    ) -> Result<Result<Bytes, Refusal>, TargetError> {
-        let subject = format!("$JS.API.{question}");
-        let mut hindrances = self.hindrances.clone();
+        endpoint: &str,
+        body: &Value,
+    ) -> Result<Result<Bytes, JetStreamApiError>, TargetError> {
+        let subject = format!("$JS.API.{endpoint}");
+        let mut async_errors = self.async_errors.clone();
         let request = Request::new()
-            .payload(of.to_string().into())
-            .timeout(Some(self.answer));
+            .payload(body.to_string().into())
+            .timeout(Some(self.response_timeout));
         let message = tokio::select! {
             biased;
-            answer = self.client.send_request(subject.clone(), request) => {
-                answer.map_err(|e| unanswered(e.kind(), self.answer))?
+            reply = self.client.send_request(subject.clone(), request) => {
+                reply.map_err(|e| map_request_error(e.kind(), self.response_timeout))?
             }
-            seen = hindrances.wait_for(|h| h.of(&subject).is_some()) => {
-                return Err(seen.ok().and_then(|h| h.of(&subject)).unwrap_or_else(broken));
+            errors = async_errors.wait_for(|h| h.error_for(&subject).is_some()) => {
+                return Err(errors.ok().and_then(|h| h.error_for(&subject)).unwrap_or_else(connection_lost_error));
             }
         };
-        let response: ApiResponse = understand(&message.payload)?;
+        let response: ApiResponse = parse_response(&message.payload)?;
         Ok(response.error.map_or(Ok(message.payload), Err))
     }
 }
 
 /// Parses a JSON response.
-pub fn understand<'a, T: Deserialize<'a>>(text: &'a [u8]) -> Result<T, TargetError> {
-    let strange = |_| {
+pub fn parse_response<'a, T: Deserialize<'a>>(payload: &'a [u8]) -> Result<T, TargetError> {
+    let parse_error = |_| {
         TargetError::new(
             FailureReason::Protocol,
             "failed to parse the JetStream API response",
         )
     };
-    serde_json::from_slice(text).map_err(strange)
+    serde_json::from_slice(payload).map_err(parse_error)
 }
 
-fn unconnected(error: ConnectErrorKind, timeout: Duration) -> TargetError {
-    let (reason, words) = match error {
+fn map_connect_error(error: ConnectErrorKind, timeout: Duration) -> TargetError {
+    let (reason, message) = match error {
         ConnectErrorKind::AuthorizationViolation | ConnectErrorKind::Authentication => (
             FailureReason::Credentials,
             "NATS authentication failed: the server rejected the username and password or the token in the URL",
@@ -221,13 +221,13 @@ fn unconnected(error: ConnectErrorKind, timeout: Duration) -> TargetError {
             FailureReason::Credentials,
             "the NATS client rejected the URL as invalid",
         ),
-        ConnectErrorKind::TimedOut => return silence(timeout),
+        ConnectErrorKind::TimedOut => return connect_timeout_error(timeout),
         _ => (FailureReason::Unreachable, "failed to connect to the NATS server"),
     };
-    TargetError::new(reason, words)
+    TargetError::new(reason, message)
 }
 
-fn unanswered(error: RequestErrorKind, timeout: Duration) -> TargetError {
+fn map_request_error(error: RequestErrorKind, timeout: Duration) -> TargetError {
     match error {
         RequestErrorKind::TimedOut => {
             let seconds = timeout.as_secs_f32();
@@ -238,18 +238,18 @@ fn unanswered(error: RequestErrorKind, timeout: Duration) -> TargetError {
             FailureReason::Unreachable,
             "JetStream is not enabled or not ready on the NATS server (no responders)",
         ),
-        _ => broken(),
+        _ => connection_lost_error(),
     }
 }
 
-fn broken() -> TargetError {
+fn connection_lost_error() -> TargetError {
     TargetError::new(
         FailureReason::Unreachable,
         "lost the connection to the NATS server",
     )
 }
 
-fn silence(timeout: Duration) -> TargetError {
+fn connect_timeout_error(timeout: Duration) -> TargetError {
     let seconds = timeout.as_secs_f32();
     let message = format!("timed out after {seconds:.1}s connecting to the NATS server");
     TargetError::new(FailureReason::Unreachable, message)
@@ -260,42 +260,42 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_server_says_beside_the_answers_hinders_a_question() {
-        let mut hindrances = Hindrances::default();
+    fn async_errors_fail_the_affected_requests() {
+        let mut async_errors = AsyncErrors::default();
         let purge = "$JS.API.STREAM.PURGE.ORDERS";
-        let said = |text: &str| Event::ServerError(ServerError::Other(text.into()));
-        hindrances.take(&said("Stale Connection"));
-        hindrances.take(&said(&format!(
+        let server_error = |text: &str| Event::ServerError(ServerError::Other(text.into()));
+        async_errors.record(&server_error("Stale Connection"));
+        async_errors.record(&server_error(&format!(
             "Permissions Violation for Publish to \"{purge}\""
         )));
-        let failure = hindrances.of(purge).unwrap();
-        assert_eq!(failure.reason, FailureReason::Refused);
-        assert!(failure.detail.contains(purge));
-        assert_eq!(hindrances.of("$JS.API.STREAM.INFO.ORDERS"), None);
-        hindrances.take(&said(
+        let tls_error = async_errors.error_for(purge).unwrap();
+        assert_eq!(tls_error.reason, FailureReason::Refused);
+        assert!(tls_error.detail.contains(purge));
+        assert_eq!(async_errors.error_for("$JS.API.STREAM.INFO.ORDERS"), None);
+        async_errors.record(&server_error(
             "Permissions Violation for Subscription to \"_INBOX.x.*\"",
         ));
-        assert!(hindrances.of("$JS.API.STREAM.INFO.ORDERS").is_some());
-        hindrances.take(&Event::Disconnected);
-        let failure = hindrances.of(purge).unwrap();
-        assert_eq!(failure.reason, FailureReason::Unreachable);
+        assert!(async_errors.error_for("$JS.API.STREAM.INFO.ORDERS").is_some());
+        async_errors.record(&Event::Disconnected);
+        let tls_error = async_errors.error_for(purge).unwrap();
+        assert_eq!(tls_error.reason, FailureReason::Unreachable);
     }
 
     #[test]
-    fn omissions_accepted_by_their_earlier_text_stay_accepted() {
+    fn omissions_match_their_legacy_text() {
         let finding_after = |violation: &str| {
-            let mut hindrances = Hindrances::default();
-            hindrances.take(&Event::ServerError(ServerError::Other(violation.into())));
-            let failure = hindrances.of("$JS.API.STREAM.LIST").unwrap();
-            super::super::rules::unlisted_streams("S", &failure)
+            let mut async_errors = AsyncErrors::default();
+            async_errors.record(&Event::ServerError(ServerError::Other(violation.into())));
+            let tls_error = async_errors.error_for("$JS.API.STREAM.LIST").unwrap();
+            super::super::rules::unlisted_streams("S", &tls_error)
         };
         let finding = finding_after("Permissions Violation for Publish to \"$JS.API.STREAM.LIST\"");
-        let earlier = "whether other streams copy this one can't be seen: the server doesn't let the URL's user ask \
+        let legacy = "whether other streams copy this one can't be seen: the server doesn't let the URL's user ask \
             $JS.API.STREAM.LIST: allow it to publish there";
-        assert!(finding.matches_acceptance(earlier), "{finding:?}");
+        assert!(finding.matches_acceptance(legacy), "{finding:?}");
         let finding = finding_after("Permissions Violation for Subscription to \"_INBOX.x.*\"");
-        let earlier = "whether other streams copy this one can't be seen: the server doesn't let the URL's user hear answers: allow \
+        let legacy = "whether other streams copy this one can't be seen: the server doesn't let the URL's user hear answers: allow \
             it to subscribe to _INBOX.>";
-        assert!(finding.matches_acceptance(earlier), "{finding:?}");
+        assert!(finding.matches_acceptance(legacy), "{finding:?}");
     }
 }

@@ -17,30 +17,30 @@ use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Time after which a write is on disk regardless of the server's `sync_interval`. Linux delays
 /// writeback for at most half as long.
-const ON_DISK: Duration = Duration::from_secs(60);
+const WRITEBACK_DELAY: Duration = Duration::from_secs(60);
 /// Minimum delay before probing again while a replica lacks the erasure.
-const FIRST_LOOK: Duration = Duration::from_secs(5);
+const MIN_RECHECK_DELAY: Duration = Duration::from_secs(5);
 /// A replica that still lacks the erasure after this time is considered shut down.
-const LONG: Duration = Duration::from_secs(3600);
+const REPLICA_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3600);
 /// A link that is inactive for this long is considered lost. An origin stream sends heartbeats
 /// every few seconds, even when idle.
-const SILENT: i64 = 30_000_000_000;
+const LINK_TIMEOUT_NANOS: i64 = 30_000_000_000;
 /// A replica that is inactive for longer is considered lagging. Replicas send a heartbeat every
 /// second, and the server keeps reporting a lost replica as current for longer than this.
-const MISSED: i64 = 3_000_000_000;
+const REPLICA_TIMEOUT_NANOS: i64 = 3_000_000_000;
 
 /// The response to a JetStream stream info request.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Stream {
-    pub config: Config,
-    state: Option<Extent>,
-    cluster: Option<Cluster>,
-    mirror: Option<Link>,
-    sources: Option<Vec<Link>>,
+pub struct StreamInfo {
+    pub config: StreamConfig,
+    state: Option<StreamState>,
+    cluster: Option<ClusterInfo>,
+    mirror: Option<SourceLink>,
+    sources: Option<Vec<SourceLink>>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
-pub struct Config {
+pub struct StreamConfig {
     pub name: String,
     /// The subjects that the stream captures.
     pub subjects: Option<Vec<String>>,
@@ -52,14 +52,14 @@ pub struct Config {
     deny_delete: bool,
     #[serde(default)]
     deny_purge: bool,
-    mirror: Option<Origin>,
-    sources: Option<Vec<Origin>>,
-    subject_transform: Option<Transform>,
+    mirror: Option<StreamSource>,
+    sources: Option<Vec<StreamSource>>,
+    subject_transform: Option<SubjectTransform>,
 }
 
 /// Rewrites the subject of incoming messages before the stream stores them.
 #[derive(Clone, Debug, Deserialize)]
-struct Transform {
+struct SubjectTransform {
     /// The subjects to rewrite. Empty means all subjects.
     #[serde(default)]
     src: String,
@@ -71,21 +71,21 @@ struct Transform {
 
 /// An origin stream that this stream mirrors or sources.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Origin {
+pub struct StreamSource {
     pub name: String,
     /// Set if the origin is in another account or JetStream domain.
     external: Option<serde::de::IgnoredAny>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
-struct Extent {
+struct StreamState {
     last_seq: u64,
     #[serde(default)]
     messages: u64,
 }
 
 #[derive(Clone, Debug, Deserialize)]
-struct Cluster {
+struct ClusterInfo {
     replicas: Option<Vec<Replica>>,
 }
 
@@ -102,7 +102,7 @@ struct Replica {
 
 /// The replication state of a mirror or source.
 #[derive(Clone, Debug, Deserialize)]
-struct Link {
+struct SourceLink {
     #[serde(default)]
     lag: u64,
     /// Nanoseconds since the last contact with the origin. Negative if there was none.
@@ -112,7 +112,7 @@ struct Link {
 
 /// The operations to use for erasing messages from a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Means {
+pub struct ErasureMethods {
     /// Delete messages individually, which makes the server overwrite them.
     pub delete: bool,
     /// Purge all matching messages in one request.
@@ -121,57 +121,57 @@ pub struct Means {
 
 /// Where a data subject's messages may remain after they were removed from the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Left {
+pub enum StreamRemnants {
     /// No known file or replica can hold the messages.
     Nothing,
     /// The messages may remain in files or replicas that are not served.
-    Copies,
+    Unserved,
     /// The messages could be served again after a crash. Probe again after this delay.
-    Returning(Duration),
+    MayReappear(Duration),
     /// Cannot be determined without the time of the erasure.
     Unknown,
 }
 
-impl Stream {
+impl StreamInfo {
     /// Returns whether the stream uses file storage.
     pub fn has_files(&self) -> bool {
         self.config.storage != "memory"
     }
 
     /// Returns whether the stream had reached this sequence number when its info was read.
-    pub fn had(&self, seq: u64) -> bool {
+    pub fn has_reached(&self, seq: u64) -> bool {
         self.state.as_ref().is_none_or(|s| seq <= s.last_seq)
     }
 
-    pub fn messages(&self) -> u64 {
+    pub fn message_count(&self) -> u64 {
         self.state.as_ref().map_or(0, |state| state.messages)
     }
 
     /// Returns the subjects under which messages are stored, after the subject transform. Returns
     /// `None` if the stream lists no subjects.
-    pub fn kept_subjects(&self) -> Option<Vec<String>> {
-        let taken = self.config.subjects.clone()?;
-        let Some(Transform { src, dest }) = &self.config.subject_transform else {
-            return Some(taken);
+    pub fn stored_subjects(&self) -> Option<Vec<String>> {
+        let captured = self.config.subjects.clone()?;
+        let Some(SubjectTransform { src, dest }) = &self.config.subject_transform else {
+            return Some(captured);
         };
         if dest.is_empty() {
-            return Some(taken);
+            return Some(captured);
         }
-        let all = matches!(src.as_str(), "" | ">") || taken.iter().all(|subject| subject == src);
-        let untouched = taken.into_iter().filter(|_| !all);
-        Some(untouched.chain([pattern(dest)]).collect())
+        let transforms_all = matches!(src.as_str(), "" | ">") || captured.iter().all(|subject| subject == src);
+        let untransformed = captured.into_iter().filter(|_| !transforms_all);
+        Some(untransformed.chain([destination_filter(dest)]).collect())
     }
 
     /// Returns the erasure methods to use, or an error if the stream's settings forbid erasure.
-    pub fn means(&self) -> Result<Means, TargetError> {
-        let Config {
+    pub fn erasure_methods(&self) -> Result<ErasureMethods, TargetError> {
+        let StreamConfig {
             sealed,
             deny_delete,
             deny_purge,
             ..
         } = self.config;
         if sealed || deny_delete && deny_purge {
-            let words = if sealed {
+            let cause = if sealed {
                 "is sealed"
             } else {
                 "sets both deny_delete and deny_purge"
@@ -179,13 +179,13 @@ impl Stream {
             return Err(TargetError::new(
                 FailureReason::Refused,
                 format!(
-                    "cannot erase from stream {}: it {words}, and NATS does not allow that setting to be reverted. Copy the stream to a \
+                    "cannot erase from stream {}: it {cause}, and NATS does not allow that setting to be reverted. Copy the stream to a \
                      new one without the data subjects' messages",
                     self.config.name
                 ),
             ));
         }
-        Ok(Means {
+        Ok(ErasureMethods {
             // Messages in memory storage do not need to be overwritten.
             delete: !deny_delete && (self.has_files() || deny_purge),
             purge: !deny_purge,
@@ -193,15 +193,15 @@ impl Stream {
     }
 
     /// Returns whether the bytes of erased messages remain in the stream's files.
-    pub fn keeps_bytes(&self) -> bool {
+    pub fn retains_erased_bytes(&self) -> bool {
         self.has_files() && self.config.deny_delete
     }
 
     /// Fails if the stream is a mirror that has lost contact with its origin, because its contents
     /// may be stale.
     pub fn check_current(&self) -> Result<(), TargetError> {
-        let lost = |link: &Link| !(0..SILENT).contains(&link.active);
-        if self.mirror.as_ref().is_some_and(lost) {
+        let is_lost = |link: &SourceLink| !(0..LINK_TIMEOUT_NANOS).contains(&link.active);
+        if self.mirror.as_ref().is_some_and(is_lost) {
             return Err(TargetError::new(
                 FailureReason::Unreachable,
                 format!(
@@ -214,61 +214,61 @@ impl Stream {
     }
 
     /// Returns the streams that this stream mirrors or sources.
-    pub fn origins(&self) -> impl Iterator<Item = &Origin> {
+    pub fn origins(&self) -> impl Iterator<Item = &StreamSource> {
         let sources = self.config.sources.iter().flatten();
         self.config.mirror.iter().chain(sources)
     }
 
     /// Returns whether this stream mirrors or sources `stream` in the same account.
-    pub fn copies(&self, stream: &str) -> bool {
-        self.origins().any(|o| o.is_near() && o.name == stream)
+    pub fn has_origin(&self, stream: &str) -> bool {
+        self.origins().any(|o| o.is_local() && o.name == stream)
     }
 
-    pub fn replicas(&self) -> usize {
-        self.of_cluster().count()
+    pub fn replica_count(&self) -> usize {
+        self.cluster_replicas().count()
     }
 
     /// Returns the number of replicas that are offline or not caught up.
-    pub fn behind(&self) -> usize {
-        let behind = |r: &&Replica| r.offline || !r.current || r.active > MISSED;
-        self.of_cluster().filter(behind).count()
+    pub fn lagging_replica_count(&self) -> usize {
+        let is_lagging = |r: &&Replica| r.offline || !r.current || r.active > REPLICA_TIMEOUT_NANOS;
+        self.cluster_replicas().filter(is_lagging).count()
     }
 
-    fn of_cluster(&self) -> impl Iterator<Item = &Replica> {
+    fn cluster_replicas(&self) -> impl Iterator<Item = &Replica> {
         let cluster = self.cluster.iter();
         cluster.flat_map(|c| c.replicas.iter().flatten())
     }
 
     /// Returns whether messages from an origin are still in flight. They may predate an erasure in
     /// that origin.
-    fn is_filling(&self) -> bool {
+    fn has_source_lag(&self) -> bool {
         let links = self.mirror.iter().chain(self.sources.iter().flatten());
-        let mut heard = links.filter(|link| (0..SILENT).contains(&link.active));
-        heard.any(|link| link.lag > 0)
+        let mut active_links = links.filter(|link| (0..LINK_TIMEOUT_NANOS).contains(&link.active));
+        active_links.any(|link| link.lag > 0)
     }
 
     /// Determines where erased messages may remain, given the time since the erasure if it is
     /// known.
-    pub fn left(&self, since: Option<Duration>) -> Left {
-        let late = self.behind() > 0 || self.is_filling();
-        if !late && !self.has_files() {
-            return Left::Nothing;
+    pub fn remnants(&self, since_erasure: Option<Duration>) -> StreamRemnants {
+        let is_lagging = self.lagging_replica_count() > 0 || self.has_source_lag();
+        if !is_lagging && !self.has_files() {
+            return StreamRemnants::Nothing;
         }
-        let Some(since) = since else {
-            return Left::Unknown;
+        let Some(since_erasure) = since_erasure else {
+            return StreamRemnants::Unknown;
         };
-        if late && since < LONG {
-            Left::Returning(since.clamp(FIRST_LOOK, LONG))
-        } else if self.has_files() && since < ON_DISK {
-            Left::Returning(ON_DISK.saturating_sub(since).max(Duration::from_secs(1)))
+        if is_lagging && since_erasure < REPLICA_CATCH_UP_TIMEOUT {
+            StreamRemnants::MayReappear(since_erasure.clamp(MIN_RECHECK_DELAY, REPLICA_CATCH_UP_TIMEOUT))
+        } else if self.has_files() && since_erasure < WRITEBACK_DELAY {
+            StreamRemnants::MayReappear(WRITEBACK_DELAY.saturating_sub(since_erasure).max(Duration::from_secs(1)))
         } else {
-            Left::Copies
+            StreamRemnants::Unserved
         }
     }
 }
 
 /// Returns a subject filter that covers every subject that the transform can produce.
-fn pattern(dest: &str) -> String {
+fn destination_filter(dest: &str) -> String {
     let mut tokens = Vec::new();
     for token in dest.split('.') {
         // Split and slice functions produce a variable number of tokens.
@@ -276,15 +276,15 @@ fn pattern(dest: &str) -> String {
             tokens.push(">");
             break;
         }
-        let is_place = token.contains("{{") || token.starts_with('$') && token.len() == 2;
-        tokens.push(if is_place { "*" } else { token });
+        let is_placeholder = token.contains("{{") || token.starts_with('$') && token.len() == 2;
+        tokens.push(if is_placeholder { "*" } else { token });
     }
     tokens.join(".")
 }
 
-impl Origin {
+impl StreamSource {
     /// Returns whether the origin is in the same account, so that its name identifies it.
-    pub fn is_near(&self) -> bool {
+    pub fn is_local(&self) -> bool {
         self.external.is_none()
     }
 }

@@ -9,45 +9,45 @@ use std::collections::BTreeSet;
 
 use anyhow::ensure;
 
-use crate::templates::{Guard, Template, fill};
+use crate::templates::{IdentifierGuard, Template, expand_templates};
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::Identifiers;
 use domicile_ledger::spelling::trim;
 
 /// One data subject's NATS subject filters, each with the index of its rule. Filters may contain
 /// wildcards.
-pub type Filters = BTreeSet<(usize, String)>;
+pub type SubjectFilters = BTreeSet<(usize, String)>;
 
 /// The NATS subject templates of a target.
-pub struct Subjects {
-    pub rules: Vec<Rule>,
+pub struct SubjectTemplates {
+    pub rules: Vec<SubjectRule>,
     templates: Vec<Template>,
-    guard: Guard,
+    guard: IdentifierGuard,
     /// Names of the identifiers that the templates require.
-    names: Vec<String>,
+    identifier_names: Vec<String>,
 }
 
 /// One NATS subject template.
-pub struct Rule {
+pub struct SubjectRule {
     /// The template as written in the workflow.
     pub text: String,
     /// A filter that matches the messages of all data subjects, such as `orders.*.>`.
-    pub everybody: String,
+    pub wildcard_filter: String,
     /// Positions of the tokens that contain a placeholder.
-    places: Vec<usize>,
+    placeholder_positions: Vec<usize>,
 }
 
-impl Rule {
+impl SubjectRule {
     fn parse(text: &str) -> anyhow::Result<Self> {
         let tokens: Vec<&str> = text.split('.').collect();
-        for (place, token) in tokens.iter().enumerate() {
+        for (position, token) in tokens.iter().enumerate() {
             ensure!(
                 !token.is_empty(),
                 "invalid NATS subject {text}: it has an empty token"
             );
-            let last = place + 1 == tokens.len();
+            let is_last = position + 1 == tokens.len();
             ensure!(
-                !token.contains('>') || *token == ">" && last,
+                !token.contains('>') || *token == ">" && is_last,
                 "invalid NATS subject {text}: '>' must be a whole token and the last one"
             );
             ensure!(
@@ -55,75 +55,75 @@ impl Rule {
                 "invalid NATS subject {text}: '*' must be a whole token"
             );
         }
-        let personal = |token: &str| token.contains('{');
-        let places = tokens.iter().enumerate();
-        let places = places.filter(|(_, token)| personal(token));
-        let everybody = tokens.iter().map(|t| if personal(t) { "*" } else { t });
+        let has_placeholder = |token: &str| token.contains('{');
+        let positions = tokens.iter().enumerate();
+        let positions = positions.filter(|(_, token)| has_placeholder(token));
+        let wildcard_tokens = tokens.iter().map(|t| if has_placeholder(t) { "*" } else { t });
         Ok(Self {
             text: text.to_owned(),
-            everybody: everybody.collect::<Vec<_>>().join("."),
-            places: places.map(|(place, _)| place).collect(),
+            wildcard_filter: wildcard_tokens.collect::<Vec<_>>().join("."),
+            placeholder_positions: positions.map(|(position, _)| position).collect(),
         })
     }
 
     /// Returns whether the template has a wildcard, so that it can match several NATS subjects per
     /// data subject.
-    pub fn is_open(&self) -> bool {
+    pub fn has_wildcard(&self) -> bool {
         self.text.split('.').any(|token| matches!(token, "*" | ">"))
     }
 
     /// Returns the wildcard filter for a final identifier that contains dots, such as an email
     /// address. Returns `None` if the template does not end with a placeholder.
-    pub fn longer(&self) -> Option<String> {
+    pub fn multi_token_filter(&self) -> Option<String> {
         let (_, last) = self.text.rsplit_once('.').unwrap_or(("", &self.text));
-        let head = self.everybody.strip_suffix('*')?;
+        let head = self.wildcard_filter.strip_suffix('*')?;
         last.contains('{').then(|| format!("{head}>"))
     }
 
     /// Returns the tokens of a NATS subject or filter that identify the data subject.
-    pub fn key(&self, subject: &str) -> String {
+    pub fn owner_key(&self, subject: &str) -> String {
         let tokens: Vec<&str> = subject.split('.').collect();
-        let of = self.places.iter().filter_map(|place| tokens.get(*place));
-        of.copied().collect::<Vec<_>>().join(".")
+        let owner_tokens = self.placeholder_positions.iter().filter_map(|position| tokens.get(*position));
+        owner_tokens.copied().collect::<Vec<_>>().join(".")
     }
 }
 
-impl Subjects {
+impl SubjectTemplates {
     /// Parses a target's templates, which require the identifiers in `names`. Fails if a template
     /// is not a valid NATS subject or would match every data subject.
     pub fn parse(texts: &[String], names: Vec<String>) -> anyhow::Result<Self> {
-        let rules = texts.iter().map(|text| Rule::parse(text));
+        let rules = texts.iter().map(|text| SubjectRule::parse(text));
         let rules = rules.collect::<anyhow::Result<Vec<_>>>()?;
-        let parse = |written: fn(&str) -> String| {
-            let templates = texts.iter().map(|text| Template::parse(&written(text)));
+        let parse = |normalize: fn(&str) -> String| {
+            let templates = texts.iter().map(|text| Template::parse(&normalize(text)));
             templates.collect::<anyhow::Result<Vec<_>>>()
         };
         Ok(Self {
             rules,
-            templates: parse(globbed)?,
-            guard: Guard::of(&parse(closed)?),
-            names,
+            templates: parse(to_glob)?,
+            guard: IdentifierGuard::from_templates(&parse(without_wildcards)?),
+            identifier_names: names,
         })
     }
 
     /// Returns the filters for one data subject. Fails if an identifier is missing, is invalid in a
     /// NATS subject, or could match another data subject's messages.
-    pub fn of(&self, identifiers: &Identifiers) -> Result<Filters, TargetError> {
+    pub fn expand(&self, identifiers: &Identifiers) -> Result<SubjectFilters, TargetError> {
         // With wildcard rules, an identifier that spans two tokens could match the tokens of
         // another data subject.
-        let open = self.rules.iter().any(Rule::is_open);
-        for name in &self.names {
+        let has_wildcard = self.rules.iter().any(SubjectRule::has_wildcard);
+        for name in &self.identifier_names {
             for value in identifiers.values(name) {
-                let bad = trim(value).chars().find(|c| {
-                    c.is_whitespace() || c.is_control() || ".*>".contains(*c) && (open || *c != '.')
+                let invalid_char = trim(value).chars().find(|c| {
+                    c.is_whitespace() || c.is_control() || ".*>".contains(*c) && (has_wildcard || *c != '.')
                 });
-                if let Some(bad) = bad {
-                    return Err(unusable(name, &format!("contains {bad:?}")));
+                if let Some(invalid_char) = invalid_char {
+                    return Err(invalid_identifier(name, &format!("contains {invalid_char:?}")));
                 }
             }
         }
-        let mut filters = Filters::new();
-        for (number, pattern) in fill(&self.templates, &self.guard, identifiers)? {
+        let mut filters = SubjectFilters::new();
+        for (rule_index, pattern) in expand_templates(&self.templates, &self.guard, identifiers)? {
             let parts: Vec<_> = pattern.parts().map(String::from_utf8_lossy).collect();
             let mut filter = parts.join("*");
             // NATS subjects cannot contain whitespace. The trimmed spelling of the identifier has
@@ -132,47 +132,47 @@ impl Subjects {
                 continue;
             }
             if filter.split('.').any(str::is_empty) {
-                return Err(unusable(
-                    &self.names.join(" or "),
+                return Err(invalid_identifier(
+                    &self.identifier_names.join(" or "),
                     "has a leading, trailing or repeated '.'",
                 ));
             }
-            let rest = self
+            let has_tail_wildcard = self
                 .rules
-                .get(number)
+                .get(rule_index)
                 .is_some_and(|r| r.text.ends_with('>'));
-            if rest && filter.pop().is_some() {
+            if has_tail_wildcard && filter.pop().is_some() {
                 filter.push('>');
             }
-            filters.insert((number, filter));
+            filters.insert((rule_index, filter));
         }
         Ok(filters)
     }
 
     /// Returns warnings about templates that may also match other data subjects' messages.
-    pub fn take_along(&self) -> Vec<String> {
+    pub fn overmatch_warnings(&self) -> Vec<String> {
         let templates = self.templates.iter();
         templates
-            .flat_map(|t| t.takes_along("subject", true))
+            .flat_map(|t| t.overmatch_warnings("subject", true))
             .collect()
     }
 
     /// Returns the first template that cannot match any message of a stream with these subjects.
-    pub fn untaken(&self, taken: &[String]) -> Option<&str> {
-        let meets = |rule: &&Rule| !taken.iter().any(|taken| overlap(&rule.text, taken));
-        self.rules.iter().find(meets).map(|rule| rule.text.as_str())
+    pub fn first_unmatched(&self, stream_subjects: &[String]) -> Option<&str> {
+        let is_unmatched = |rule: &&SubjectRule| !stream_subjects.iter().any(|stream_subjects| overlaps(&rule.text, stream_subjects));
+        self.rules.iter().find(is_unmatched).map(|rule| rule.text.as_str())
     }
 }
 
 /// Replaces a trailing `>` with `*`. Both delimit an identifier in the same way.
-fn globbed(text: &str) -> String {
-    let rest = text.strip_suffix('>');
-    rest.map_or_else(|| text.to_owned(), |most| format!("{most}*"))
+fn to_glob(text: &str) -> String {
+    let prefix = text.strip_suffix('>');
+    prefix.map_or_else(|| text.to_owned(), |prefix| format!("{prefix}*"))
 }
 
 /// Replaces wildcards with a literal. A NATS wildcard is a whole token, so it cannot match part of
 /// an adjacent identifier.
-fn closed(text: &str) -> String {
+fn without_wildcards(text: &str) -> String {
     let token = |token| {
         if matches!(token, "*" | ">") {
             "_"
@@ -183,12 +183,12 @@ fn closed(text: &str) -> String {
     text.split('.').map(token).collect::<Vec<_>>().join(".")
 }
 
-fn unusable(name: &str, what: &str) -> TargetError {
-    let words = format!(
-        "the request's {name} {what}, so it is not valid in a NATS subject or could match another data subject's messages; erase this \
+fn invalid_identifier(name: &str, problem: &str) -> TargetError {
+    let message = format!(
+        "the request's {name} {problem}, so it is not valid in a NATS subject or could match another data subject's messages; erase this \
          data subject from the stream manually"
     );
-    TargetError::new(FailureReason::Identifier, words)
+    TargetError::new(FailureReason::Identifier, message)
 }
 
 /// Returns whether a NATS subject matches a filter.
@@ -206,10 +206,10 @@ pub fn matches(filter: &str, subject: &str) -> bool {
 }
 
 /// Returns whether some NATS subject matches both the template and the stream's subject filter.
-fn overlap(rule: &str, taken: &str) -> bool {
-    let (mut rule, mut taken) = (rule.split('.').peekable(), taken.split('.'));
+fn overlaps(rule: &str, stream_subject: &str) -> bool {
+    let (mut rule, mut stream_subject) = (rule.split('.').peekable(), stream_subject.split('.'));
     loop {
-        match (rule.next(), taken.next()) {
+        match (rule.next(), stream_subject.next()) {
             (None, None) | (Some(">"), Some(_)) | (Some(_), Some(">")) => return true,
             // A final identifier may span several tokens, as an email address does.
             (Some(token), Some(_)) if token.contains('{') && rule.peek().is_none() => return true,

@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 
 /// A condition that a data subject's array element must satisfy.
 #[derive(Clone, Serialize)]
-pub struct Condition {
+pub struct ElementCondition {
     /// Alternative paths within the element, which can differ by index. An empty path is the
     /// element itself.
     pub paths: Vec<String>,
@@ -23,7 +23,7 @@ pub struct Condition {
 /// Removes the elements of the array `params.list` that match an entry of `params.people`.
 ///
 /// `matches_condition` and `select_elements` implement the same matching in Rust.
-const SCRIPT: &str = r"
+const REMOVAL_SCRIPT: &str = r"
 boolean has(def value, String path, def texts, boolean folded) {
   if (value == null) { return false; }
   if (value instanceof List) {
@@ -88,49 +88,49 @@ if (!takeOut(ctx._source, params.list, params.people)) { ctx.op = 'noop'; }
 /// Returns the script that removes these data subjects' elements from an array. Each data subject
 /// is a list of conditions.
 #[must_use]
-pub fn script(list: &str, people: &[&[Condition]]) -> Value {
-    let params = json!({"list": list, "people": people});
-    json!({"lang": "painless", "source": SCRIPT, "params": params})
+pub fn removal_script(array: &str, subjects: &[&[ElementCondition]]) -> Value {
+    let params = json!({"list": array, "people": subjects});
+    json!({"lang": "painless", "source": REMOVAL_SCRIPT, "params": params})
 }
 
 /// Reduces a document to the data subject's elements of the array. Returns `None` if it has none.
 #[must_use]
-pub fn only_theirs(document: &Value, list: &str, person: &[Condition]) -> Option<Value> {
-    kept(document, Some(list), person)
+pub fn extract_subject_elements(document: &Value, array: &str, conditions: &[ElementCondition]) -> Option<Value> {
+    select_elements(document, Some(array), conditions)
 }
 
 /// Descends along `array_path` and keeps only the matching elements. `None` means that `value` is
 /// the array or one of its elements.
-fn kept(value: &Value, way: Option<&str>, person: &[Condition]) -> Option<Value> {
-    match (value, way) {
-        (Value::Array(all), way) => {
-            let kept = all.iter().filter_map(|one| kept(one, way, person));
-            let kept: Vec<Value> = kept.collect();
-            (!kept.is_empty()).then(|| kept.into())
+fn select_elements(value: &Value, array_path: Option<&str>, subject_conditions: &[ElementCondition]) -> Option<Value> {
+    match (value, array_path) {
+        (Value::Array(items), array_path) => {
+            let selected = items.iter().filter_map(|item| select_elements(item, array_path, subject_conditions));
+            let selected: Vec<Value> = selected.collect();
+            (!selected.is_empty()).then(|| selected.into())
         }
-        (one, None) => {
-            let mut conditions = person.iter();
-            let is_theirs = conditions.all(|c| c.paths.iter().any(|path| has(one, path, c)));
-            is_theirs.then(|| one.clone())
+        (item, None) => {
+            let mut conditions = subject_conditions.iter();
+            let is_match = conditions.all(|c| c.paths.iter().any(|path| matches_condition(item, path, c)));
+            is_match.then(|| item.clone())
         }
-        (Value::Object(fields), Some(way)) => {
-            let parts = parts(way).filter_map(|(own, more)| {
-                let kept = kept(fields.get(own)?, more, person)?;
-                Some((own.to_owned(), kept))
+        (Value::Object(fields), Some(array_path)) => {
+            let selected_fields = path_splits(array_path).filter_map(|(head, tail)| {
+                let selected = select_elements(fields.get(head)?, tail, subject_conditions)?;
+                Some((head.to_owned(), selected))
             });
-            let parts: Map<String, Value> = parts.collect();
-            (!parts.is_empty()).then(|| parts.into())
+            let selected_fields: Map<String, Value> = selected_fields.collect();
+            (!selected_fields.is_empty()).then(|| selected_fields.into())
         }
         _ => None,
     }
 }
 
-fn has(value: &Value, path: &str, condition: &Condition) -> bool {
+fn matches_condition(value: &Value, path: &str, condition: &ElementCondition) -> bool {
     match value {
-        Value::Array(all) => all.iter().any(|one| has(one, path, condition)),
-        Value::Object(fields) if !path.is_empty() => parts(path).any(|(own, more)| {
-            let value = fields.get(own);
-            value.is_some_and(|value| has(value, more.unwrap_or_default(), condition))
+        Value::Array(items) => items.iter().any(|item| matches_condition(item, path, condition)),
+        Value::Object(fields) if !path.is_empty() => path_splits(path).any(|(head, tail)| {
+            let value = fields.get(head);
+            value.is_some_and(|value| matches_condition(value, tail.unwrap_or_default(), condition))
         }),
         Value::Null | Value::Object(_) => false,
         value if path.is_empty() => {
@@ -145,11 +145,11 @@ fn has(value: &Value, path: &str, condition: &Condition) -> bool {
 }
 
 /// Returns every way to split the first field name off a path. Field names may contain dots.
-fn parts(path: &str) -> impl Iterator<Item = (&str, Option<&str>)> {
+fn path_splits(path: &str) -> impl Iterator<Item = (&str, Option<&str>)> {
     let ends = path.match_indices('.').map(|(end, _)| end);
     ends.chain([path.len()]).filter_map(|end| {
-        let (own, more) = path.split_at_checked(end)?;
-        Some((own, more.strip_prefix('.')))
+        let (head, tail) = path.split_at_checked(end)?;
+        Some((head, tail.strip_prefix('.')))
     })
 }
 
@@ -157,8 +157,8 @@ fn parts(path: &str) -> impl Iterator<Item = (&str, Option<&str>)> {
 mod tests {
     use super::*;
 
-    fn condition(path: &str, text: &str) -> Condition {
-        Condition {
+    fn condition(path: &str, text: &str) -> ElementCondition {
+        ElementCondition {
             paths: vec![path.into()],
             texts: vec![text.into()],
             folded: false,
@@ -166,25 +166,25 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_has_nobody_else() {
+    fn export_omits_elements_of_other_subjects() {
         let chat = json!({"title": "Book club", "members": ["ada", "bob"], "owner.list": [{"id": 12, "kind": "a"}, {"id": 12}]});
-        let theirs = |list: &str, person: &[Condition]| only_theirs(&chat, list, person);
+        let extract = |array: &str, conditions: &[ElementCondition]| extract_subject_elements(&chat, array, conditions);
         assert_eq!(
-            theirs("members", &[condition("", "ada")]),
+            extract("members", &[condition("", "ada")]),
             Some(json!({"members": ["ada"]}))
         );
-        assert_eq!(theirs("members", &[condition("", "Ada")]), None);
+        assert_eq!(extract("members", &[condition("", "Ada")]), None);
         let both = [condition("id", "12"), condition("kind", "a")];
         let expected = json!({"owner.list": [{"id": 12, "kind": "a"}]});
-        assert_eq!(theirs("owner.list", &both), Some(expected));
-        let folded = Condition {
+        assert_eq!(extract("owner.list", &both), Some(expected));
+        let folded = ElementCondition {
             folded: true,
             ..condition("a.b", "ada")
         };
         let teams = json!({"teams": [{"members": [{"a": [{"b": "ADA"}], "n": 1}]}, {"members": {"a.b": "eve"}}]});
         let expected = json!({"teams": [{"members": [{"a": [{"b": "ADA"}], "n": 1}]}]});
         assert_eq!(
-            only_theirs(&teams, "teams.members", &[folded]),
+            extract_subject_elements(&teams, "teams.members", &[folded]),
             Some(expected)
         );
     }

@@ -10,11 +10,11 @@ use std::hash::{BuildHasher as _, RandomState};
 use serde_json::Value;
 
 use super::OpenSearch;
-use super::answers::{Document, Portion};
-use super::elements::only_theirs;
-use super::fault::odd;
-use super::queries::Query;
-use super::server::Server;
+use super::answers::{Document, ScrollPage};
+use super::elements::extract_subject_elements;
+use super::fault::unexpected_response;
+use super::queries::SubjectQuery;
+use super::server::OpenSearchClient;
 use domicile_api::rights_targets::IndexErasure;
 use domicile_buckets::http::MAX_RESPONSE_BYTES;
 use domicile_erasure::connector::Subject;
@@ -25,97 +25,97 @@ use domicile_ledger::model::Evidence;
 
 /// Page sizes to try in order, as (documents, maximum bytes). If a page is too large, documents are
 /// read one at a time.
-const PORTIONS: [(usize, usize); 2] = [(100, 2 << 20), (1, MAX_RESPONSE_BYTES)];
+const PAGE_LIMITS: [(usize, usize); 2] = [(100, 2 << 20), (1, MAX_RESPONSE_BYTES)];
 
-struct Handing<'a> {
-    server: &'a Server,
+struct DocumentExporter<'a> {
+    client: &'a OpenSearchClient,
     /// The documents exported so far, stored as hashes because there may be many.
-    handed: HashSet<u64>,
-    hashes: RandomState,
-    to: &'a mut dyn ExportWriter,
+    exported: HashSet<u64>,
+    hasher: RandomState,
+    writer: &'a mut dyn ExportWriter,
 }
 
 impl OpenSearch {
     /// Exports the documents that each rule matches.
-    pub(super) async fn export_all(
+    pub(super) async fn export_subject(
         &self,
         subject: Subject<'_>,
-        to: &mut dyn ExportWriter,
+        writer: &mut dyn ExportWriter,
     ) -> Result<Evidence, TargetError> {
-        let server = self.server(&self.prober)?;
-        let all_indices = self.all_indices(&server).await?;
-        let (people, failures) = self.people(&all_indices, &[subject]);
+        let client = self.client(&self.probe_client)?;
+        let all_indices = self.resolve_indices(&client).await?;
+        let (batch, failures) = self.prepare_batch(&all_indices, &[subject]);
         if let Some(failure) = failures.into_iter().flatten().next() {
             return Err(failure);
         }
-        let mut handing = Handing {
-            server: &server,
-            handed: HashSet::new(),
-            hashes: RandomState::new(),
-            to,
+        let mut exporter = DocumentExporter {
+            client: &client,
+            exported: HashSet::new(),
+            hasher: RandomState::new(),
+            writer,
         };
-        let mut found = Vec::with_capacity(self.rules.len());
-        let queries = people.iter().flat_map(|person| &person.queries);
+        let mut counts = Vec::with_capacity(self.rules.len());
+        let queries = batch.iter().flat_map(|member| &member.queries);
         for ((rule, indices), query) in self.rules.iter().zip(&all_indices).zip(queries) {
-            server.refresh(&rule.index).await?;
-            let count = handing.all(rule, query, indices.by_segments);
-            found.push(count.await?);
+            client.refresh(&rule.index).await?;
+            let count = exporter.export_matches(rule, query, indices.segment_replication);
+            counts.push(count.await?);
         }
-        Ok(self.evidence(&found))
+        Ok(self.evidence(&counts))
     }
 }
 
-impl Handing<'_> {
+impl DocumentExporter<'_> {
     /// Exports the documents that a query matches. Returns how many of them had not been exported
     /// before.
-    async fn all(
+    async fn export_matches(
         &mut self,
         rule: &IndexErasure,
-        query: &Query,
-        primary: bool,
+        query: &SubjectQuery,
+        primary_only: bool,
     ) -> Result<u64, TargetError> {
-        let (before, index) = (self.handed.len(), &rule.index);
-        for (count, bytes) in PORTIONS {
+        let (exported_before, index) = (self.exported.len(), &rule.index);
+        for (page_size, max_bytes) in PAGE_LIMITS {
             let filter = &query.filter;
-            let first = self.server.read(index, filter, (count, bytes), primary);
-            let Some(mut portion) = first.await? else {
+            let first_page = self.client.start_scroll(index, filter, (page_size, max_bytes), primary_only);
+            let Some(mut page) = first_page.await? else {
                 continue;
             };
-            let through = self.go_through(rule, query, &mut portion, bytes).await;
-            self.server.close(&portion.search).await;
-            if through? {
-                return Ok(u64::try_from(self.handed.len() - before).unwrap_or(u64::MAX));
+            let completed = self.export_pages(rule, query, &mut page, max_bytes).await;
+            self.client.clear_scroll(&page.scroll_id).await;
+            if completed? {
+                return Ok(u64::try_from(self.exported.len() - exported_before).unwrap_or(u64::MAX));
             }
         }
-        let words = format!(
+        let message = format!(
             "failed to export from index {index}: a document exceeds {} MiB; export it manually",
             MAX_RESPONSE_BYTES >> 20
         );
-        Err(TargetError::new(FailureReason::Refused, words))
+        Err(TargetError::new(FailureReason::Refused, message))
     }
 
     /// Exports this page and all following pages. Returns `false` if a page exceeded `max_bytes`.
-    async fn go_through(
+    async fn export_pages(
         &mut self,
         rule: &IndexErasure,
-        query: &Query,
-        portion: &mut Portion,
-        bytes: usize,
+        query: &SubjectQuery,
+        page: &mut ScrollPage,
+        max_bytes: usize,
     ) -> Result<bool, TargetError> {
-        let (all, mut seen, index) = (portion.all, 0, &rule.index);
-        while !portion.documents.is_empty() {
-            for document in std::mem::take(&mut portion.documents) {
-                seen += 1;
-                self.hand_on(rule, query, document).await?;
+        let (total, mut received, index) = (page.total, 0, &rule.index);
+        while !page.documents.is_empty() {
+            for document in std::mem::take(&mut page.documents) {
+                received += 1;
+                self.export_document(rule, query, document).await?;
             }
-            let next = self.server.read_on(index, &portion.search, bytes);
-            let Some(next) = next.await? else {
+            let next_page = self.client.continue_scroll(index, &page.scroll_id, max_bytes);
+            let Some(next_page) = next_page.await? else {
                 return Ok(false);
             };
-            *portion = next;
+            *page = next_page;
         }
-        if seen != all {
-            return Err(odd(
+        if received != total {
+            return Err(unexpected_response(
                 index,
                 "the number of documents returned differs from the reported total",
             ));
@@ -123,10 +123,10 @@ impl Handing<'_> {
         Ok(true)
     }
 
-    async fn hand_on(
+    async fn export_document(
         &mut self,
         rule: &IndexErasure,
-        query: &Query,
+        query: &SubjectQuery,
         document: Document,
     ) -> Result<(), TargetError> {
         let Document {
@@ -136,42 +136,42 @@ impl Handing<'_> {
             source,
         } = document;
         // With custom routing, each shard can hold a document with the same ID.
-        let whole = (&index, &id, &routing);
-        let list = rule.take_out.as_ref();
-        let part = self.hashes.hash_one((whole, list));
-        let handed = list.is_some()
+        let document_key = (&index, &id, &routing);
+        let array = rule.take_out.as_ref();
+        let hash = self.hasher.hash_one((document_key, array));
+        let exported_in_full = array.is_some()
             && self
-                .handed
-                .contains(&self.hashes.hash_one((whole, None::<&String>)));
-        if handed || !self.handed.insert(part) {
+                .exported
+                .contains(&self.hasher.hash_one((document_key, None::<&String>)));
+        if exported_in_full || !self.exported.insert(hash) {
             return Ok(());
         }
         let source = source.and_then(|source| parse_json_lossless(source.get()));
-        let source = match (source, list) {
-            (Some(source), Some(list)) => {
+        let source = match (source, array) {
+            (Some(source), Some(array)) => {
                 // The rest of the document is shared or belongs to other data subjects.
-                let theirs = only_theirs(&source, list, &query.element);
-                Some(theirs.ok_or_else(|| unseen(&index, list))?)
+                let elements = extract_subject_elements(&source, array, &query.element_conditions);
+                Some(elements.ok_or_else(|| element_not_found(&index, array))?)
             }
             (source, _) => source,
         };
         let Some(Value::Object(mut record)) = source else {
-            let words = format!(
+            let message = format!(
                 "failed to export from index {index}: _source is disabled; export the documents manually"
             );
-            return Err(TargetError::new(FailureReason::Refused, words));
+            return Err(TargetError::new(FailureReason::Refused, message));
         };
         record.insert("_id".into(), id.into());
-        self.to.write_record(&index, &record.into()).await
+        self.writer.write_record(&index, &record.into()).await
     }
 }
 
 /// Reports that the search matched a document in whose `_source` the data subject's element cannot
 /// be found.
-fn unseen(index: &str, list: &str) -> TargetError {
-    let words = format!(
-        "failed to export a document of index {index}: the search matched it, but the array {list} in _source does not contain the \
+fn element_not_found(index: &str, array: &str) -> TargetError {
+    let message = format!(
+        "failed to export a document of index {index}: the search matched it, but the array {array} in _source does not contain the \
          identifier exactly as submitted. Export the document manually"
     );
-    TargetError::new(FailureReason::Refused, words)
+    TargetError::new(FailureReason::Refused, message)
 }

@@ -8,13 +8,13 @@ use serde_json::Value;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Returns the JSON object of a successful response, or the failure that the response describes.
-pub fn answered(status: StatusCode, body: &[u8], index: &str) -> Result<Value, TargetError> {
-    let answer: Option<Value> = serde_json::from_slice(body).ok();
+pub fn parse_response(status: StatusCode, body: &[u8], index: &str) -> Result<Value, TargetError> {
+    let response: Option<Value> = serde_json::from_slice(body).ok();
     if !status.is_success() {
-        let error = answer.as_ref().and_then(|a| a.get("error"));
-        return Err(failure(status, error, index));
+        let error = response.as_ref().and_then(|a| a.get("error"));
+        return Err(classify_error(status, error, index));
     }
-    answer.filter(Value::is_object).ok_or_else(|| {
+    response.filter(Value::is_object).ok_or_else(|| {
         TargetError::new(
             FailureReason::Protocol,
             "the server at the target's URL did not return a JSON object; check that it is OpenSearch or Elasticsearch",
@@ -23,42 +23,42 @@ pub fn answered(status: StatusCode, body: &[u8], index: &str) -> Result<Value, T
 }
 
 /// Returns the failure for a response that violates the API.
-pub fn odd(index: &str, what: &str) -> TargetError {
-    let words = format!("unexpected OpenSearch response for index {index}: {what}");
-    TargetError::new(FailureReason::Protocol, words)
+pub fn unexpected_response(index: &str, problem: &str) -> TargetError {
+    let message = format!("unexpected OpenSearch response for index {index}: {problem}");
+    TargetError::new(FailureReason::Protocol, message)
 }
 
 /// Converts an error status and the response's `error` object to a failure.
-pub fn failure(status: StatusCode, error: Option<&Value>, index: &str) -> TargetError {
+pub fn classify_error(status: StatusCode, error: Option<&Value>, index: &str) -> TargetError {
     let text = |pointer: &str| error.and_then(|e| e.pointer(pointer)?.as_str());
-    let kinds = ["/type", "/root_cause/0/type", "/caused_by/type"].map(text);
-    let is = |kind: &str| kinds.contains(&Some(kind));
-    let (reason, words) = if status == StatusCode::UNAUTHORIZED {
+    let error_types = ["/type", "/root_cause/0/type", "/caused_by/type"].map(text);
+    let has_type = |error_type: &str| error_types.contains(&Some(error_type));
+    let (reason, message) = if status == StatusCode::UNAUTHORIZED {
         (
             FailureReason::Credentials,
             "OpenSearch authentication failed: the server rejected the username or password in the URL".to_owned(),
         )
-    } else if is("index_not_found_exception") {
+    } else if has_type("index_not_found_exception") {
         (
             FailureReason::Missing,
             format!(
                 "index, alias or data stream {index} does not exist; create it or correct the name in the workflow"
             ),
         )
-    } else if is("index_closed_exception") {
-        let closed = text("/index").filter(|name| is_name(name)).unwrap_or(index);
+    } else if has_type("index_closed_exception") {
+        let closed = text("/index").filter(|name| is_plain_name(name)).unwrap_or(index);
         (
             FailureReason::Refused,
             format!(
                 "index {closed} is closed and cannot be searched; open or delete it, or change {index} in the rule to exclude it"
             ),
         )
-    } else if is("cluster_block_exception") && status == StatusCode::FORBIDDEN {
+    } else if has_type("cluster_block_exception") && status == StatusCode::FORBIDDEN {
         (
             FailureReason::Refused,
             format!("an index matching {index} is read-only; remove its index.blocks setting"),
         )
-    } else if is("cluster_block_exception") && status == StatusCode::TOO_MANY_REQUESTS {
+    } else if has_type("cluster_block_exception") && status == StatusCode::TOO_MANY_REQUESTS {
         (
             FailureReason::Unreachable,
             format!(
@@ -97,12 +97,12 @@ pub fn failure(status: StatusCode, error: Option<&Value>, index: &str) -> Target
             ),
         )
     };
-    TargetError::new(reason, words)
+    TargetError::new(reason, message)
 }
 
 /// Returns whether text from the server has the form of an index or type name, and is therefore
 /// safe to show.
-pub fn is_name(text: &str) -> bool {
+pub fn is_plain_name(text: &str) -> bool {
     let allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"._-".contains(&b);
     !text.is_empty() && text.len() <= 255 && text.bytes().all(allowed)
 }

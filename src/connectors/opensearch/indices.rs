@@ -8,83 +8,83 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::fields::{Field, find, of_all};
-use super::queries::of_kind;
-use super::server::Server;
-use crate::several::within;
+use super::fields::{FieldMapping, lookup_field, merge_across_indices};
+use super::queries::only_filter_query;
+use super::server::OpenSearchClient;
+use crate::several::relative_path;
 use domicile_api::rights_targets::IndexErasure;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// The combined settings and mappings of the indices that a rule covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Indices {
+pub struct ResolvedIndices {
     /// Mappings of the fields that the rule matches on, by name.
-    pub fields: BTreeMap<String, Field>,
+    pub fields: BTreeMap<String, FieldMapping>,
     /// Indices that do not accept deletes, with the cause.
     pub blocked: BTreeMap<String, &'static str>,
     /// Pairs of a field and an index that lacks it. The rule never matches in such an index.
-    pub without: Vec<(String, String)>,
+    pub missing_fields: Vec<(String, String)>,
     /// Whether an index uses segment replication. Replicas may then lag, so only primary shards are
     /// searched.
-    pub by_segments: bool,
+    pub segment_replication: bool,
     /// Whether an acknowledged write may not be on disk yet.
-    pub unsynced: bool,
+    pub async_translog: bool,
     /// Days for which soft-deleted documents are retained for offline replicas.
-    pub kept_days: u32,
+    pub retention_lease_days: u32,
     /// Whether an index stores new fields without indexing them once it reaches its field limit.
-    pub ignoring: bool,
+    pub ignores_excess_fields: bool,
 }
 
 /// Returns the fields that a rule matches on.
-fn names(rule: &IndexErasure) -> impl Iterator<Item = &String> {
+fn field_names(rule: &IndexErasure) -> impl Iterator<Item = &String> {
     rule.fields.keys().chain(rule.only.keys())
 }
 
 /// Returns a field name up to the first character that could be special in a `filter_path`.
-pub fn beginning(name: &str) -> &str {
+pub fn field_prefix(name: &str) -> &str {
     let special = |c: char| !c.is_alphanumeric() && !"_@-".contains(c);
     name.split(special).next().unwrap_or_default()
 }
 
-impl Indices {
+impl ResolvedIndices {
     /// Reads the settings and mappings from the server.
-    pub async fn of(server: &Server, rule: &IndexErasure) -> Result<Self, TargetError> {
+    pub async fn fetch(server: &OpenSearchClient, rule: &IndexErasure) -> Result<Self, TargetError> {
         let settings = server.settings(&rule.index).await?;
-        let mut beginnings: Vec<&str> = names(rule).map(|name| beginning(name)).collect();
-        beginnings.sort_unstable();
-        beginnings.dedup();
-        let mappings = server.mappings(&rule.index, &beginnings).await?;
-        Self::understand(rule, &settings, &mappings)
+        let mut prefixes: Vec<&str> = field_names(rule).map(|name| field_prefix(name)).collect();
+        prefixes.sort_unstable();
+        prefixes.dedup();
+        let mappings = server.mappings(&rule.index, &prefixes).await?;
+        Self::parse(rule, &settings, &mappings)
     }
 
     /// Parses settings and mappings, both keyed by index name.
-    fn understand(
+    fn parse(
         rule: &IndexErasure,
         settings: &Value,
         mappings: &Value,
     ) -> Result<Self, TargetError> {
-        let none = Value::Null;
+        let null = Value::Null;
         let indices: BTreeMap<&str, &Value> = settings
             .as_object()
             .into_iter()
             .flatten()
-            .map(|(index, of)| (index.as_str(), of.get("settings").unwrap_or(&none)))
+            .map(|(index, entry)| (index.as_str(), entry.get("settings").unwrap_or(&null)))
             .collect();
-        let mut understood = Self {
+        let mut resolved = Self {
             fields: BTreeMap::new(),
             blocked: BTreeMap::new(),
-            without: Vec::new(),
-            by_segments: false,
-            unsynced: false,
-            kept_days: 0,
-            ignoring: false,
+            missing_fields: Vec::new(),
+            segment_replication: false,
+            async_translog: false,
+            retention_lease_days: 0,
+            ignores_excess_fields: false,
         };
         for (index, settings) in &indices {
-            let text = |key: &str| settings.get(key).and_then(Value::as_str);
-            let is = |key: &str| text(key) == Some("true");
-            let of_elsewhere = is("index.xpack.ccr.following_index")
-                || text("index.plugins.replication.follower.leader_index").is_some();
-            if of_elsewhere {
+            let setting = |key: &str| settings.get(key).and_then(Value::as_str);
+            let is_set = |key: &str| setting(key) == Some("true");
+            let is_follower = is_set("index.xpack.ccr.following_index")
+                || setting("index.plugins.replication.follower.leader_index").is_some();
+            if is_follower {
                 return Err(TargetError::new(
                     FailureReason::Refused,
                     format!(
@@ -92,94 +92,94 @@ impl Indices {
                     ),
                 ));
             }
-            if is("index.frozen") || is("index.search.throttled") {
+            if is_set("index.frozen") || is_set("index.search.throttled") {
                 return Err(TargetError::new(
                     FailureReason::Refused,
                     format!("index {index} is frozen, so searches skip it; unfreeze it"),
                 ));
             }
-            if let Some(why) = blocked(&text) {
-                understood.blocked.insert((*index).to_owned(), why);
+            if let Some(cause) = block_cause(&setting) {
+                resolved.blocked.insert((*index).to_owned(), cause);
             }
-            understood.ignoring |= is("index.mapping.total_fields.ignore_dynamic_beyond_limit");
-            understood.by_segments |= text("index.replication.type") == Some("SEGMENT");
-            let durability = text("index.translog.durability");
-            understood.unsynced |= durability.is_some_and(|d| d.eq_ignore_ascii_case("async"));
-            let kept = text("index.soft_deletes.retention_lease.period").and_then(days);
-            understood.kept_days = understood.kept_days.max(kept.unwrap_or(1));
+            resolved.ignores_excess_fields |= is_set("index.mapping.total_fields.ignore_dynamic_beyond_limit");
+            resolved.segment_replication |= setting("index.replication.type") == Some("SEGMENT");
+            let durability = setting("index.translog.durability");
+            resolved.async_translog |= durability.is_some_and(|d| d.eq_ignore_ascii_case("async"));
+            let retention_days = setting("index.soft_deletes.retention_lease.period").and_then(parse_days);
+            resolved.retention_lease_days = resolved.retention_lease_days.max(retention_days.unwrap_or(1));
         }
-        for name in names(rule) {
-            let found = indices.iter().map(|(index, settings)| {
-                let found = find(name, settings, mappings.get(*index));
-                (*index, found)
+        for name in field_names(rule) {
+            let lookups = indices.iter().map(|(index, settings)| {
+                let lookups = lookup_field(name, settings, mappings.get(*index));
+                (*index, lookups)
             });
-            let (field, without) = of_all(name, &rule.index, found)?;
-            let without = without.iter().map(|i| (name.clone(), (*i).to_owned()));
-            understood.without.extend(without);
-            understood.fields.insert(name.clone(), field);
+            let (field, missing_in) = merge_across_indices(name, &rule.index, lookups)?;
+            let missing_in = missing_in.iter().map(|i| (name.clone(), (*i).to_owned()));
+            resolved.missing_fields.extend(missing_in);
+            resolved.fields.insert(name.clone(), field);
         }
-        of_kind(rule, &understood.fields)?;
-        understood.tells_elements_apart(rule)?;
-        Ok(understood)
+        only_filter_query(rule, &resolved.fields)?;
+        resolved.ensure_nested_array(rule)?;
+        Ok(resolved)
     }
 
     /// Fails if the rule matches on several fields of an array that is not `nested`. Only then does
     /// the server associate the fields of one element.
-    fn tells_elements_apart(&self, rule: &IndexErasure) -> Result<(), TargetError> {
-        let Some(list) = &rule.take_out else {
+    fn ensure_nested_array(&self, rule: &IndexErasure) -> Result<(), TargetError> {
+        let Some(array) = &rule.take_out else {
             return Ok(());
         };
         let fields = self.fields.iter();
-        let own: Vec<&Field> = fields
-            .filter(|(name, _)| within(name, list).is_some())
+        let element_fields: Vec<&FieldMapping> = fields
+            .filter(|(name, _)| relative_path(name, array).is_some())
             .map(|(_, field)| field)
             .collect();
-        let together = |field: &&Field| field.nested.as_ref() == Some(list);
-        if own.len() < 2 || own.iter().all(together) {
+        let is_nested = |field: &&FieldMapping| field.nested_path.as_ref() == Some(array);
+        if element_fields.len() < 2 || element_fields.iter().all(is_nested) {
             return Ok(());
         }
-        let words = format!(
-            "the rule for index {} matches several fields of the array {list}, which requires {list} to be mapped as type nested. \
+        let message = format!(
+            "the rule for index {} matches several fields of the array {array}, which requires {array} to be mapped as type nested. \
              Change the mapping and reindex the documents, or match on a single field",
             rule.index
         );
-        Err(TargetError::new(FailureReason::Refused, words))
+        Err(TargetError::new(FailureReason::Refused, message))
     }
 
     /// Returns a query for the documents in blocked indices.
     #[must_use]
-    pub fn in_blocked(&self) -> Value {
+    pub fn blocked_query(&self) -> Value {
         let names: Vec<&String> = self.blocked.keys().collect();
         json!({"terms": {"_index": names}})
     }
 
     /// Returns the error message for data subjects who have documents in a blocked index.
     #[must_use]
-    pub fn blocked_words(&self) -> String {
-        let each = self.blocked.iter();
-        let each: Vec<String> = each.map(|(index, why)| format!("{index} {why}")).collect();
+    pub fn blocked_message(&self) -> String {
+        let descriptions = self.blocked.iter();
+        let descriptions: Vec<String> = descriptions.map(|(index, cause)| format!("{index} {cause}")).collect();
         format!(
             "cannot delete documents from index {}",
-            each.join(" or from index ")
+            descriptions.join(" or from index ")
         )
     }
 }
 
 /// Returns why an index does not accept deletes, if it does not.
-fn blocked<'a>(text: &impl Fn(&str) -> Option<&'a str>) -> Option<&'static str> {
-    let is = |key: &str| text(key) == Some("true");
-    if is("index.blocks.read_only_allow_delete") {
+fn block_cause<'a>(setting: &impl Fn(&str) -> Option<&'a str>) -> Option<&'static str> {
+    let is_set = |key: &str| setting(key) == Some("true");
+    if is_set("index.blocks.read_only_allow_delete") {
         Some("(read-only because the disk reached the flood-stage watermark; free up disk space)")
     } else if matches!(
-        text("index.store.type"),
+        setting("index.store.type"),
         Some("snapshot" | "remote_snapshot")
     ) {
         Some(
             "(mounted from a snapshot; delete it from the snapshot, or restore it as a regular index)",
         )
-    } else if is("index.blocks.write")
-        || is("index.blocks.read_only")
-        || is("index.blocks.search_only")
+    } else if is_set("index.blocks.write")
+        || is_set("index.blocks.read_only")
+        || is_set("index.blocks.search_only")
     {
         Some("(read-only; remove its index.blocks setting)")
     } else {
@@ -188,7 +188,7 @@ fn blocked<'a>(text: &impl Fn(&str) -> Option<&'a str>) -> Option<&'static str> 
 }
 
 /// Parses a duration setting, such as `12h`, and rounds it up to whole days.
-fn days(text: &str) -> Option<u32> {
+fn parse_days(text: &str) -> Option<u32> {
     let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit())?);
     let number: u64 = number.parse().ok()?;
     let seconds = match unit {

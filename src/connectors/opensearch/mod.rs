@@ -26,11 +26,11 @@ use futures::future::BoxFuture;
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
-use self::deleting::{Clearing, Left};
-use self::indices::Indices;
-use self::queries::{Query, of_person};
-use self::server::Server;
-use self::validity::valid;
+use self::deleting::{RuleEraser, PendingSubject};
+use self::indices::ResolvedIndices;
+use self::queries::{SubjectQuery, subject_query};
+use self::server::OpenSearchClient;
+use self::validity::validate_rules;
 use domicile_api::rights_targets::{IdentifierRequirements, IndexErasure};
 use domicile_erasure::connector::{
     SubjectResults, Connector, ConnectorLimits, Presence, Residue, Subject, merge_results, declared_residue, residue_or_default,
@@ -50,16 +50,16 @@ pub struct OpenSearch {
     requirements: IdentifierRequirements,
     residue: Option<Residue>,
     limits: ConnectorLimits,
-    eraser: Mutex<Option<Server>>,
-    prober: Mutex<Option<Server>>,
+    erase_client: Mutex<Option<OpenSearchClient>>,
+    probe_client: Mutex<Option<OpenSearchClient>>,
 }
 
 /// The queries and results for one data subject of a batch.
-struct Person {
+struct BatchMember {
     /// One query per rule.
-    queries: Vec<Query>,
+    queries: Vec<SubjectQuery>,
     /// Number of matching documents per rule.
-    found: Vec<u64>,
+    counts: Vec<u64>,
     failure: Option<TargetError>,
 }
 
@@ -72,60 +72,60 @@ impl OpenSearch {
         credentials: &Path,
         limits: ConnectorLimits,
     ) -> anyhow::Result<Self> {
-        valid(rules)?;
+        validate_rules(rules)?;
         Ok(Self {
             credentials: credentials.join(&target.name),
             rules: rules.to_vec(),
             requirements: target.system.requirements(),
             residue: declared_residue(target),
             limits,
-            eraser: Mutex::new(None),
-            prober: Mutex::new(None),
+            erase_client: Mutex::new(None),
+            probe_client: Mutex::new(None),
         })
     }
 
     /// Returns the slot's client, and replaces it first if the credentials have changed. Each slot
     /// has its own connection pool.
-    fn server(&self, slot: &Mutex<Option<Server>>) -> Result<Server, TargetError> {
-        let (url, authority) = read_url_and_ca(&self.credentials)?;
+    fn client(&self, slot: &Mutex<Option<OpenSearchClient>>) -> Result<OpenSearchClient, TargetError> {
+        let (url, ca) = read_url_and_ca(&self.credentials)?;
         let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
-        let kept = slot.take();
-        let kept = kept.filter(|server| server.is_of(&url, authority.as_deref()));
-        let server = match kept {
-            Some(server) => server,
-            None => Server::new(url, authority, &self.limits)?,
+        let cached = slot.take();
+        let cached = cached.filter(|client| client.has_credentials(&url, ca.as_deref()));
+        let client = match cached {
+            Some(client) => client,
+            None => OpenSearchClient::new(url, ca, &self.limits)?,
         };
-        *slot = Some(server.clone());
-        Ok(server)
+        *slot = Some(client.clone());
+        Ok(client)
     }
 
     /// Resolves the indices of every rule.
-    async fn all_indices(&self, server: &Server) -> Result<Vec<Indices>, TargetError> {
+    async fn resolve_indices(&self, client: &OpenSearchClient) -> Result<Vec<ResolvedIndices>, TargetError> {
         let mut all_indices = Vec::with_capacity(self.rules.len());
         for rule in &self.rules {
-            all_indices.push(Indices::of(server, rule).await?);
+            all_indices.push(ResolvedIndices::fetch(client, rule).await?);
         }
         Ok(all_indices)
     }
 
     /// Builds the queries for the data subjects with usable identifiers. Also returns one optional
     /// failure per input subject.
-    fn people(
+    fn prepare_batch(
         &self,
-        all_indices: &[Indices],
+        all_indices: &[ResolvedIndices],
         subjects: &[Subject<'_>],
-    ) -> (Vec<Person>, Vec<Option<TargetError>>) {
-        let mut people = Vec::with_capacity(subjects.len());
+    ) -> (Vec<BatchMember>, Vec<Option<TargetError>>) {
+        let mut batch = Vec::with_capacity(subjects.len());
         let mut failures = Vec::with_capacity(subjects.len());
         for subject in subjects {
             let rules = self.rules.iter().zip(all_indices);
-            let queries = rules.map(|(rule, at)| of_person(rule, &at.fields, subject.identifiers));
-            let met = check_requirements(subject.identifiers, &self.requirements);
-            match met.and_then(|()| queries.collect::<Result<Vec<Query>, TargetError>>()) {
+            let queries = rules.map(|(rule, indices)| subject_query(rule, &indices.fields, subject.identifiers));
+            let validation = check_requirements(subject.identifiers, &self.requirements);
+            match validation.and_then(|()| queries.collect::<Result<Vec<SubjectQuery>, TargetError>>()) {
                 Ok(queries) => {
-                    people.push(Person {
+                    batch.push(BatchMember {
                         queries,
-                        found: Vec::new(),
+                        counts: Vec::new(),
                         failure: None,
                     });
                     failures.push(None);
@@ -133,97 +133,97 @@ impl OpenSearch {
                 Err(failure) => failures.push(Some(failure)),
             }
         }
-        (people, failures)
+        (batch, failures)
     }
 
     /// Refreshes the indices and counts each data subject's documents per rule.
-    async fn count(
+    async fn count_documents(
         &self,
-        server: &Server,
-        all_indices: &[Indices],
-        people: &mut [Person],
+        client: &OpenSearchClient,
+        all_indices: &[ResolvedIndices],
+        batch: &mut [BatchMember],
     ) -> Result<(), TargetError> {
-        for (number, (rule, indices)) in self.rules.iter().zip(all_indices).enumerate() {
-            server.refresh(&rule.index).await?;
-            let queries: Vec<&Value> = people
+        for (rule_index, (rule, indices)) in self.rules.iter().zip(all_indices).enumerate() {
+            client.refresh(&rule.index).await?;
+            let queries: Vec<&Value> = batch
                 .iter()
-                .filter_map(|p| Some(&p.queries.get(number)?.filter))
+                .filter_map(|p| Some(&p.queries.get(rule_index)?.filter))
                 .collect();
-            let counts = server
-                .count(&rule.index, &queries, None, indices.by_segments)
+            let counts = client
+                .count(&rule.index, &queries, None, indices.segment_replication)
                 .await?;
-            for (person, count) in people.iter_mut().zip(counts) {
-                person.found.push(count);
+            for (member, count) in batch.iter_mut().zip(counts) {
+                member.counts.push(count);
             }
         }
         Ok(())
     }
 
-    async fn erase_all(&self, subjects: &[Subject<'_>]) -> Result<SubjectResults<Evidence>, TargetError> {
-        let server = self.server(&self.eraser)?;
-        let all_indices = self.all_indices(&server).await?;
-        let (mut people, failures) = self.people(&all_indices, subjects);
-        self.count(&server, &all_indices, &mut people).await?;
+    async fn erase_batch(&self, subjects: &[Subject<'_>]) -> Result<SubjectResults<Evidence>, TargetError> {
+        let client = self.client(&self.erase_client)?;
+        let all_indices = self.resolve_indices(&client).await?;
+        let (mut batch, failures) = self.prepare_batch(&all_indices, subjects);
+        self.count_documents(&client, &all_indices, &mut batch).await?;
         let rules = self.rules.iter().zip(&all_indices).enumerate();
-        let (taking, deleting): (Vec<_>, Vec<_>) =
+        let (element_rules, document_rules): (Vec<_>, Vec<_>) =
             rules.partition(|(_, (rule, _))| rule.take_out.is_some());
         // Delete documents first: their rules may match on the arrays from which the other rules
         // remove elements.
-        for (number, (rule, indices)) in deleting.into_iter().chain(taking) {
-            let left = people.iter().enumerate().filter_map(|(i, person)| {
-                let (query, count) = (person.queries.get(number)?, *person.found.get(number)?);
-                (count > 0).then_some(Left {
-                    place: i,
+        for (rule_index, (rule, indices)) in document_rules.into_iter().chain(element_rules) {
+            let pending = batch.iter().enumerate().filter_map(|(i, member)| {
+                let (query, count) = (member.queries.get(rule_index)?, *member.counts.get(rule_index)?);
+                (count > 0).then_some(PendingSubject {
+                    position: i,
                     query,
                     count,
                 })
             });
-            let left = left.collect();
+            let pending = pending.collect();
             let limits = &self.limits;
-            let clearing = Clearing {
-                server: &server,
+            let eraser = RuleEraser {
+                client: &client,
                 rule,
                 indices,
                 limits,
             };
-            let failed = clearing.go(left).await.map_err(TargetError::mark_maybe_applied)?;
-            for (place, failure) in failed {
-                if let Some(person) = people.get_mut(place) {
-                    person.failure = Some(failure.mark_maybe_applied());
+            let failed = eraser.run(pending).await.map_err(TargetError::mark_maybe_applied)?;
+            for (position, failure) in failed {
+                if let Some(member) = batch.get_mut(position) {
+                    member.failure = Some(failure.mark_maybe_applied());
                 }
             }
         }
-        Ok(each(people, failures, |found| self.evidence(found)))
+        Ok(collect_results(batch, failures, |counts| self.evidence(counts)))
     }
 
-    fn evidence(&self, found: &[u64]) -> Evidence {
+    fn evidence(&self, counts: &[u64]) -> Evidence {
         let mut documents: Map<String, Value> = Map::new();
-        for (rule, count) in self.rules.iter().zip(found) {
+        for (rule, count) in self.rules.iter().zip(counts) {
             // Several rules may name the same index.
-            let others = documents.get(&rule.index).and_then(Value::as_u64);
-            documents.insert(rule.index.clone(), json!(count + others.unwrap_or(0)));
+            let previous = documents.get(&rule.index).and_then(Value::as_u64);
+            documents.insert(rule.index.clone(), json!(count + previous.unwrap_or(0)));
         }
         let mut evidence = Map::new();
         evidence.insert("documents".into(), documents.into());
-        let any = found.iter().any(|count| *count > 0);
-        evidence.insert(Evidence::FOUND.into(), json!(any));
+        let any_found = counts.iter().any(|count| *count > 0);
+        evidence.insert(Evidence::FOUND.into(), json!(any_found));
         Evidence(evidence)
     }
 
-    async fn probe_all(&self, subjects: &[Subject<'_>]) -> Result<SubjectResults<Presence>, TargetError> {
-        let server = self.server(&self.prober)?;
-        let all_indices = self.all_indices(&server).await?;
+    async fn probe_batch(&self, subjects: &[Subject<'_>]) -> Result<SubjectResults<Presence>, TargetError> {
+        let client = self.client(&self.probe_client)?;
+        let all_indices = self.resolve_indices(&client).await?;
         for (rule, indices) in self.rules.iter().zip(&all_indices) {
-            if indices.unsynced {
+            if indices.async_translog {
                 // With an asynchronous translog, a crash could undo acknowledged deletes.
-                server.flush(&rule.index).await?;
+                client.flush(&rule.index).await?;
             }
         }
-        let (mut people, failures) = self.people(&all_indices, subjects);
-        self.count(&server, &all_indices, &mut people).await?;
-        let absent = self.absent(&all_indices);
-        Ok(each(people, failures, |found| {
-            if found.iter().any(|count| *count > 0) {
+        let (mut batch, failures) = self.prepare_batch(&all_indices, subjects);
+        self.count_documents(&client, &all_indices, &mut batch).await?;
+        let absent = self.absent_presence(&all_indices);
+        Ok(collect_results(batch, failures, |counts| {
+            if counts.iter().any(|count| *count > 0) {
                 Presence::Present
             } else {
                 absent.clone()
@@ -232,37 +232,37 @@ impl OpenSearch {
     }
 
     /// Returns the probe result for a data subject without matching documents.
-    fn absent(&self, all_indices: &[Indices]) -> Presence {
+    fn absent_presence(&self, all_indices: &[ResolvedIndices]) -> Presence {
         let now = Timestamp::now();
-        let shards = if all_indices.iter().any(|indices| indices.by_segments) {
+        let shards = if all_indices.iter().any(|indices| indices.segment_replication) {
             "primary shards"
         } else {
             "every shard"
         };
-        let mut said = Map::new();
-        said.insert("readFrom".into(), json!(shards));
-        said.insert("readAt".into(), json!(now));
-        let Residue { days } = residue_or_default(self.residue, &mut said);
-        let kept = all_indices.iter().map(|indices| indices.kept_days).max();
-        let days = days.max(kept.unwrap_or(0));
+        let mut evidence = Map::new();
+        evidence.insert("readFrom".into(), json!(shards));
+        evidence.insert("readAt".into(), json!(now));
+        let Residue { days } = residue_or_default(self.residue, &mut evidence);
+        let retention_days = all_indices.iter().map(|indices| indices.retention_lease_days).max();
+        let days = days.max(retention_days.unwrap_or(0));
         Presence::Absent {
-            evidence: Evidence(said),
+            evidence: Evidence(evidence),
             residue_until: Some(Residue { days }.expires_at(now)),
         }
     }
 }
 
 /// Returns one result per data subject, in input order.
-fn each<T>(
-    people: Vec<Person>,
+fn collect_results<T>(
+    batch: Vec<BatchMember>,
     failures: Vec<Option<TargetError>>,
-    mut answer: impl FnMut(&[u64]) -> T,
+    mut to_result: impl FnMut(&[u64]) -> T,
 ) -> SubjectResults<T> {
-    let answers = people.into_iter().map(|person| match person.failure {
+    let results = batch.into_iter().map(|member| match member.failure {
         Some(failure) => Err(failure),
-        None => Ok(answer(&person.found)),
+        None => Ok(to_result(&member.counts)),
     });
-    merge_results(failures, answers)
+    merge_results(failures, results)
 }
 
 impl Connector for OpenSearch {
@@ -270,7 +270,7 @@ impl Connector for OpenSearch {
         &'a self,
         subjects: &'a [Subject<'a>],
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-        self.limits.with_timeout(self.erase_all(subjects)).boxed()
+        self.limits.with_timeout(self.erase_batch(subjects)).boxed()
     }
 
     fn probe<'a>(
@@ -278,7 +278,7 @@ impl Connector for OpenSearch {
         subjects: &'a [Subject<'a>],
         _: &'a [Evidence],
     ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
-        self.limits.with_timeout(self.probe_all(subjects)).boxed()
+        self.limits.with_timeout(self.probe_batch(subjects)).boxed()
     }
 
     fn export<'a>(
@@ -286,11 +286,11 @@ impl Connector for OpenSearch {
         subject: Subject<'a>,
         to: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
-        self.limits.with_timeout(self.export_all(subject, to)).boxed()
+        self.limits.with_timeout(self.export_subject(subject, to)).boxed()
     }
 
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
-        self.limits.with_timeout(self.look_at_rules()).boxed()
+        self.limits.with_timeout(self.check_target()).boxed()
     }
 
     fn residue(&self) -> Option<Residue> {

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::elements::Condition;
-use super::fields::{Field, Kind};
-use crate::several::within;
+use super::elements::ElementCondition;
+use super::fields::{FieldMapping, FieldKind};
+use crate::several::relative_path;
 use crate::templates::spellings;
 use domicile_api::rights_targets::IndexErasure;
 use domicile_erasure::needs::optional_values;
@@ -18,91 +18,91 @@ use domicile_ledger::model::Identifiers;
 use domicile_ledger::spelling::trim;
 
 /// Half of the servers' default limit on clauses per query.
-const MOST_CONDITIONS: usize = 512;
+const MAX_CLAUSES: usize = 512;
 
 /// The query of one rule for one data subject.
 #[derive(Clone)]
-pub struct Query {
+pub struct SubjectQuery {
     /// Matches the data subject's documents.
     pub filter: Value,
     /// Matches the data subject's elements in the rule's `takeOut` array.
-    pub element: Vec<Condition>,
+    pub element_conditions: Vec<ElementCondition>,
 }
 
 /// Builds a rule's query for a data subject. The query matches nothing if the request lacks one of
 /// the rule's identifiers.
 ///
 /// Fails if an identifier is empty, or if documents could hold it without a search finding them.
-pub fn of_person(
+pub fn subject_query(
     rule: &IndexErasure,
-    fields: &BTreeMap<String, Field>,
-    person: &Identifiers,
-) -> Result<Query, TargetError> {
-    let mut query = Building::default();
+    fields: &BTreeMap<String, FieldMapping>,
+    identifiers: &Identifiers,
+) -> Result<SubjectQuery, TargetError> {
+    let mut query = QueryBuilder::default();
     for (name, identifier) in &rule.fields {
-        let field = looked_at(rule, fields, name)?;
+        let field = field_mapping(rule, fields, name)?;
         let mut values = Vec::new();
-        for value in optional_values(person, identifier)? {
-            values.extend(field.written(value).map_err(|why| {
-                let words = format!(
-                    "cannot search field {name} of index {}: the request's {identifier} {why}",
+        for value in optional_values(identifiers, identifier)? {
+            values.extend(field.search_terms(value).map_err(|cause| {
+                let message = format!(
+                    "cannot search field {name} of index {}: the request's {identifier} {cause}",
                     rule.index
                 );
-                TargetError::new(FailureReason::Identifier, words)
+                TargetError::new(FailureReason::Identifier, message)
             })?);
         }
         query.add(rule, name, field, &values);
     }
     for (name, value) in &rule.only {
-        let field = looked_at(rule, fields, name)?;
-        query.add(rule, name, field, &kind(rule, name, field, value)?);
+        let field = field_mapping(rule, fields, name)?;
+        query.add(rule, name, field, &only_filter_terms(rule, name, field, value)?);
     }
-    Ok(query.done())
+    Ok(query.build())
 }
 
 /// Returns the query for the rule's `only` filter, or `None` if it has none. Fails if a field
 /// cannot hold the filter's value.
-pub fn of_kind(
+pub fn only_filter_query(
     rule: &IndexErasure,
-    fields: &BTreeMap<String, Field>,
+    fields: &BTreeMap<String, FieldMapping>,
 ) -> Result<Option<Value>, TargetError> {
-    let mut query = Building::default();
+    let mut query = QueryBuilder::default();
     for (name, value) in &rule.only {
-        let field = looked_at(rule, fields, name)?;
-        query.add(rule, name, field, &kind(rule, name, field, value)?);
+        let field = field_mapping(rule, fields, name)?;
+        query.add(rule, name, field, &only_filter_terms(rule, name, field, value)?);
     }
-    Ok((!rule.only.is_empty()).then(|| query.done().filter))
+    Ok((!rule.only.is_empty()).then(|| query.build().filter))
 }
 
-fn looked_at<'f>(
+fn field_mapping<'f>(
     rule: &IndexErasure,
-    fields: &'f BTreeMap<String, Field>,
+    fields: &'f BTreeMap<String, FieldMapping>,
     name: &str,
-) -> Result<&'f Field, TargetError> {
+) -> Result<&'f FieldMapping, TargetError> {
     fields.get(name).ok_or_else(|| {
-        let words = format!(
+        let message = format!(
             "internal error: the mapping of field {name} in index {} was not loaded",
             rule.index
         );
-        TargetError::new(FailureReason::Protocol, words)
+        TargetError::new(FailureReason::Protocol, message)
     })
 }
 
 /// Returns the terms to search for one field of the rule's `only` filter.
-fn kind(
+fn only_filter_terms(
     rule: &IndexErasure,
     name: &str,
-    field: &Field,
+    field: &FieldMapping,
     value: &str,
 ) -> Result<Vec<Value>, TargetError> {
-    let refused = |why: &str| {
-        let words = format!(
-            "the rule's \"only\" filter cannot match field {name} of index {}: the value \"{value}\" {why}",
+    let refused = |cause: &str| {
+        let message = format!(
+            "the rule's \"only\" filter cannot match field {name} of index {}: the value \"{value}\" {cause}",
             rule.index
         );
-        TargetError::new(FailureReason::Refused, words)
+        TargetError::new(FailureReason::Refused, message)
     };
-    let values = field.written(value).map_err(refused)?;
+    let values = field.search_terms(value).map_err(refused)?;
     if values.is_empty() {
         return Err(refused("is not valid for the field's type"));
     }
@@ -110,57 +110,57 @@ fn kind(
 }
 
 #[derive(Default)]
-struct Building<'r> {
+struct QueryBuilder<'r> {
     /// Clauses, grouped by the path of their enclosing `nested` field.
-    conditions: BTreeMap<Option<&'r str>, Vec<Value>>,
-    element: Vec<Condition>,
+    clauses: BTreeMap<Option<&'r str>, Vec<Value>>,
+    element_conditions: Vec<ElementCondition>,
     /// Set if a field cannot hold any of the values, so that the query matches nothing.
-    impossible: bool,
+    unsatisfiable: bool,
 }
 
-impl<'r> Building<'r> {
-    fn add(&mut self, rule: &IndexErasure, name: &str, field: &'r Field, values: &[Value]) {
-        self.impossible |= values.is_empty();
-        if let Some(list) = &rule.take_out
-            && within(name, list).is_some()
+impl<'r> QueryBuilder<'r> {
+    fn add(&mut self, rule: &IndexErasure, name: &str, field: &'r FieldMapping, values: &[Value]) {
+        self.unsatisfiable |= values.is_empty();
+        if let Some(array) = &rule.take_out
+            && relative_path(name, array).is_some()
         {
-            let paths = field.sources.iter();
-            let paths = paths.filter_map(|path| within(path, list));
-            self.element.push(Condition {
+            let paths = field.source_paths.iter();
+            let paths = paths.filter_map(|path| relative_path(path, array));
+            self.element_conditions.push(ElementCondition {
                 paths: paths.map(str::to_owned).collect(),
-                texts: values.iter().flat_map(|v| texts(v, field.folded)).collect(),
-                folded: field.folded,
+                texts: values.iter().flat_map(|v| source_texts(v, field.normalized)).collect(),
+                folded: field.normalized,
             });
         }
-        let of = self.conditions.entry(field.nested.as_deref()).or_default();
-        of.push(json!({"terms": {name: values}}));
+        let clauses = self.clauses.entry(field.nested_path.as_deref()).or_default();
+        clauses.push(json!({"terms": {name: values}}));
     }
 
-    fn done(self) -> Query {
-        let element = self.element;
-        if self.impossible || self.conditions.is_empty() {
+    fn build(self) -> SubjectQuery {
+        let element_conditions = self.element_conditions;
+        if self.unsatisfiable || self.clauses.is_empty() {
             let filter = json!({"match_none": {}});
-            return Query { filter, element };
+            return SubjectQuery { filter, element_conditions };
         }
-        let conditions = self.conditions.into_iter();
-        let conditions = conditions.flat_map(|(nested, all)| match nested {
-            None => all,
+        let clauses = self.clauses.into_iter();
+        let clauses = clauses.flat_map(|(nested, group)| match nested {
+            None => group,
             // All clauses must match the same nested object.
             Some(path) => {
-                let query = json!({"bool": {"filter": all}});
+                let query = json!({"bool": {"filter": group}});
                 vec![json!({"nested": {"path": path, "query": query}})]
             }
         });
-        let conditions: Vec<Value> = conditions.collect();
-        let filter = json!({"bool": {"filter": conditions}});
-        Query { filter, element }
+        let clauses: Vec<Value> = clauses.collect();
+        let filter = json!({"bool": {"filter": clauses}});
+        SubjectQuery { filter, element_conditions }
     }
 }
 
 /// Returns the text forms that a value can have in `_source`.
-fn texts(value: &Value, folded: bool) -> Vec<String> {
+fn source_texts(value: &Value, normalized: bool) -> Vec<String> {
     match value {
-        Value::String(text) if folded => vec![text.to_lowercase()],
+        Value::String(text) if normalized => vec![text.to_lowercase()],
         Value::String(text) => vec![text.clone()],
         number => vec![number.to_string(), format!("{number}.0")],
     }
@@ -168,17 +168,17 @@ fn texts(value: &Value, folded: bool) -> Vec<String> {
 
 /// Returns how many data subjects can be combined in one query.
 #[must_use]
-pub fn people_per_query(rule: &IndexErasure) -> usize {
-    let beside = |list: &String| {
+pub fn subjects_per_query(rule: &IndexErasure) -> usize {
+    let has_field_outside = |array: &String| {
         let mut fields = rule.fields.keys();
-        fields.any(|field| within(field, list).is_none())
+        fields.any(|field| relative_path(field, array).is_none())
     };
-    if rule.take_out.as_ref().is_some_and(beside) {
+    if rule.take_out.as_ref().is_some_and(has_field_outside) {
         // The script would also remove one data subject's elements from documents that matched only
         // for another.
         return 1;
     }
-    (MOST_CONDITIONS / (2 * (rule.fields.len() + rule.only.len()) + 1)).max(1)
+    (MAX_CLAUSES / (2 * (rule.fields.len() + rule.only.len()) + 1)).max(1)
 }
 
 /// Returns the union of the queries. An empty list yields `match_none`, because servers treat an
@@ -191,19 +191,19 @@ pub fn any_of(queries: &[&Value]) -> Value {
     json!({"bool": {"should": queries, "minimum_should_match": 1}})
 }
 
-impl Field {
+impl FieldMapping {
     /// Converts an identifier to the field's terms, one per spelling. The result is empty if the
     /// field cannot hold the identifier.
-    fn written(&self, identifier: &str) -> Result<Vec<Value>, &'static str> {
+    fn search_terms(&self, identifier: &str) -> Result<Vec<Value>, &'static str> {
         let (texts, values) = match self.kind {
-            Kind::Text => {
+            FieldKind::Keyword => {
                 let mut texts = spellings(identifier);
-                texts.retain(|text| text.len() <= self.possible);
+                texts.retain(|text| text.len() <= self.max_bytes);
                 texts.sort_unstable();
                 texts.dedup();
                 let too_long = |text: &String| {
-                    let longest = self.longest;
-                    longest.is_some_and(|longest| text.encode_utf16().count() > longest)
+                    let limit = self.ignore_above;
+                    limit.is_some_and(|limit| text.encode_utf16().count() > limit)
                 };
                 if texts.iter().any(too_long) {
                     return Err(
@@ -213,11 +213,11 @@ impl Field {
                 let values = texts.iter().map(|text| json!(text)).collect();
                 (texts, values)
             }
-            Kind::Number(least, most) => {
+            FieldKind::Integer(min, max) => {
                 let number: Option<i128> = trim(identifier).parse().ok();
-                let number = number.filter(|n| (least..=most).contains(n));
+                let number = number.filter(|n| (min..=max).contains(n));
                 let Some(number) = number else {
-                    return if self.malformed {
+                    return if self.ignore_malformed {
                         Err(
                             "is not a valid number for the field, and such values are stored without being indexed (ignore_malformed)",
                         )
@@ -232,11 +232,11 @@ impl Field {
                 (vec![number.to_string()], vec![value])
             }
         };
-        let is_nothing = |text: &String| {
-            let folded = text.to_lowercase();
-            self.nothing.iter().any(|n| n.to_lowercase() == folded)
+        let is_null_value = |text: &String| {
+            let lowercase = text.to_lowercase();
+            self.null_values.iter().any(|n| n.to_lowercase() == lowercase)
         };
-        if texts.iter().any(is_nothing) {
+        if texts.iter().any(is_null_value) {
             return Err(
                 "equals the field's null_value, so it would match every document in which the field is null",
             );

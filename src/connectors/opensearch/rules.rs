@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::OpenSearch;
-use super::elements::script;
-use super::indices::Indices;
-use super::server::Server;
+use super::elements::removal_script;
+use super::indices::ResolvedIndices;
+use super::server::OpenSearchClient;
 use crate::legacy_text;
 use domicile_api::rights_targets::IndexErasure;
 use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
@@ -18,16 +18,16 @@ use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::{Finding, Severity};
 
 /// Maximum number of index names in a finding.
-const TOLD: usize = 3;
+const MAX_LISTED_NAMES: usize = 3;
 
 impl OpenSearch {
     /// Runs the checks for every rule.
-    pub(super) async fn look_at_rules(&self) -> Result<Vec<Finding>, TargetError> {
-        let server = self.server(&self.prober)?;
+    pub(super) async fn check_target(&self) -> Result<Vec<Finding>, TargetError> {
+        let client = self.client(&self.probe_client)?;
         let mut findings = Vec::new();
         for rule in &self.rules {
-            match look_at(&server, rule).await {
-                Ok(found) => findings.extend(found),
+            match check_rule(&client, rule).await {
+                Ok(rule_findings) => findings.extend(rule_findings),
                 Err(failure) if matches!(failure.reason, FailureReason::Missing | FailureReason::Refused) => {
                     findings.push(Finding::new(Severity::Blocking, failure.detail));
                 }
@@ -49,36 +49,36 @@ impl OpenSearch {
     }
 }
 
-async fn look_at(server: &Server, rule: &IndexErasure) -> Result<Vec<Finding>, TargetError> {
-    let indices = Indices::of(server, rule).await?;
-    let (index, nobody) = (&rule.index, json!({"match_none": {}}));
-    if indices.unsynced {
-        server.flush(index).await?;
+async fn check_rule(client: &OpenSearchClient, rule: &IndexErasure) -> Result<Vec<Finding>, TargetError> {
+    let indices = ResolvedIndices::fetch(client, rule).await?;
+    let (index, match_none) = (&rule.index, json!({"match_none": {}}));
+    if indices.async_translog {
+        client.flush(index).await?;
     }
-    server.refresh(index).await?;
-    let primary = indices.by_segments;
-    server.count(index, &[&nobody], None, primary).await?;
-    let tried = match &rule.take_out {
-        None => server.delete(index, &nobody, 1, primary).await?,
-        Some(list) => {
-            let script = script(list, &[]);
-            server.change(index, &nobody, &script, 1, primary).await?
+    client.refresh(index).await?;
+    let primary_only = indices.segment_replication;
+    client.count(index, &[&match_none], None, primary_only).await?;
+    let dry_run = match &rule.take_out {
+        None => client.delete_by_query(index, &match_none, 1, primary_only).await?,
+        Some(array) => {
+            let script = removal_script(array, &[]);
+            client.update_by_query(index, &match_none, &script, 1, primary_only).await?
         }
     };
-    if let Some(failure) = tried.failure {
+    if let Some(failure) = dry_run.failure {
         return Err(failure);
     }
-    let mut findings = of_indices(&indices, index);
+    let mut findings = index_findings(&indices, index);
     // Skip this check if the user may not read aliases.
-    if let Ok(aliases) = server.aliases(index).await
-        && is_part(&aliases, index)
+    if let Ok(aliases) = client.aliases(index).await
+        && is_filtered_alias(&aliases, index)
     {
         findings.push(filtered_alias(index));
     }
-    findings.extend(server.outside(index).await);
-    findings.extend(server.unindexed(rule, &indices).await?);
-    findings.extend(server.samples(rule, &indices).await?);
-    findings.extend(server.any_kinds(rule).await?);
+    findings.extend(client.check_unsearched_storage(index).await);
+    findings.extend(client.check_ignored_fields(rule, &indices).await?);
+    findings.extend(client.check_sampled_documents(rule, &indices).await?);
+    findings.extend(client.check_polymorphic_ids(rule).await?);
     Ok(findings)
 }
 
@@ -94,28 +94,28 @@ fn filtered_alias(index: &str) -> Finding {
 }
 
 /// Reports blocked indices and indices that lack one of the rule's fields.
-fn of_indices(indices: &Indices, pattern: &str) -> Vec<Finding> {
+fn index_findings(indices: &ResolvedIndices, pattern: &str) -> Vec<Finding> {
     let mut findings = Vec::new();
     if !indices.blocked.is_empty() {
-        let words = format!(
+        let message = format!(
             "{}. Requests stay open for data subjects who have documents in the affected indices",
-            indices.blocked_words()
+            indices.blocked_message()
         );
-        findings.push(Finding::new(Severity::Blocking, words));
+        findings.push(Finding::new(Severity::Blocking, message));
     }
-    let mut without: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for (field, index) in &indices.without {
-        without.entry(field).or_default().push(index);
+    let mut indices_by_field: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (field, index) in &indices.missing_fields {
+        indices_by_field.entry(field).or_default().push(index);
     }
-    findings.extend(without.into_iter().map(|(field, indices)| {
-        let words = format!(
+    findings.extend(indices_by_field.into_iter().map(|(field, indices)| {
+        let message = format!(
             "index {} has no field {field}, so the rule never matches there. If the index holds personal data, add a separate rule for \
              it",
-            some_of(&indices)
+            summarize_names(&indices)
         );
         // Identify the finding by the pattern, because the indices behind it change.
         let about = format!("{pattern}.{field}");
-        Finding::new(Severity::Omission, words)
+        Finding::new(Severity::Omission, message)
             .with_object(about)
             .with_legacy_detail(legacy_text::unmapped_field(&indices, field))
     }));
@@ -123,18 +123,18 @@ fn of_indices(indices: &Indices, pattern: &str) -> Vec<Finding> {
 }
 
 /// Lists the first few names, followed by the number of omitted ones.
-pub(super) fn some_of(names: &[&str]) -> String {
-    let told = names.get(..TOLD).unwrap_or(names).join(", ");
-    match names.len().saturating_sub(TOLD) {
-        0 => told,
-        others => format!("{told} (and {others} more)"),
+pub(super) fn summarize_names(names: &[&str]) -> String {
+    let listed = names.get(..MAX_LISTED_NAMES).unwrap_or(names).join(", ");
+    match names.len().saturating_sub(MAX_LISTED_NAMES) {
+        0 => listed,
+        omitted => format!("{listed} (and {omitted} more)"),
     }
 }
 
 /// Returns whether `name` is an alias that hides documents through a filter or search routing.
-fn is_part(aliases: &Value, name: &str) -> bool {
+fn is_filtered_alias(aliases: &Value, name: &str) -> bool {
     let indices = aliases.as_object().into_iter().flatten();
-    let mut aliases = indices.filter_map(|(_, of)| of.get("aliases")?.get(name));
+    let mut aliases = indices.filter_map(|(_, entry)| entry.get("aliases")?.get(name));
     aliases.any(|alias| alias.get("filter").is_some() || alias.get("search_routing").is_some())
 }
 

@@ -9,34 +9,34 @@ use std::collections::BTreeSet;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use super::indices::{Indices, beginning};
-use super::queries::of_kind;
-use super::rules::some_of;
-use super::server::Server;
+use super::indices::{ResolvedIndices, field_prefix};
+use super::queries::only_filter_query;
+use super::rules::summarize_names;
+use super::server::OpenSearchClient;
 use crate::legacy_text;
-use crate::several::{Loss, any_kind, shared_list, takes_others, within};
+use crate::several::{CollateralLoss, polymorphic_id_finding, find_shared_array, shared_array_finding, relative_path};
 use domicile_api::rights_targets::IndexErasure;
 use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::{Finding, Severity};
 
 /// Number of documents sampled from each end of the indices.
-const SAMPLE: u32 = 200;
+const SAMPLE_SIZE: u32 = 200;
 
-impl Server {
+impl OpenSearchClient {
     /// Reports an `only` filter that matches no document, and shared arrays in sampled documents
     /// that the rule would erase whole.
-    pub async fn samples(
+    pub async fn check_sampled_documents(
         &self,
         rule: &IndexErasure,
-        indices: &Indices,
+        indices: &ResolvedIndices,
     ) -> Result<Vec<Finding>, TargetError> {
         let index = &rule.index;
         let mut findings = BTreeSet::new();
-        if let Some(kind) = of_kind(rule, &indices.fields)? {
-            let all = json!({"match_all": {}});
-            let both = [&kind, &all];
-            let counts = self.count(index, &both, None, indices.by_segments).await?;
-            if matches!(counts[..], [0, all] if all > 0) {
+        if let Some(only_filter) = only_filter_query(rule, &indices.fields)? {
+            let total = json!({"match_all": {}});
+            let queries = [&only_filter, &total];
+            let counts = self.count(index, &queries, None, indices.segment_replication).await?;
+            if matches!(counts[..], [0, total] if total > 0) {
                 let fields: Vec<&str> = rule.only.keys().map(String::as_str).collect();
                 let fields = fields.join(", ");
                 findings.insert(unmatched_filter(index, &fields));
@@ -47,7 +47,7 @@ impl Server {
             .keys()
             .filter_map(|name| indices.fields.get(name));
         let sources: BTreeSet<&str> = fields
-            .flat_map(|field| &field.sources)
+            .flat_map(|field| &field.source_paths)
             .map(String::as_str)
             .collect();
         if sources.is_empty() {
@@ -55,16 +55,16 @@ impl Server {
         }
         for order in ["asc", "desc"] {
             let sort = json!([{"_doc": order}]);
-            let body = json!({"size": SAMPLE, "_source": sources, "sort": sort, "track_total_hits": false});
-            let found = self.search(index, &body).await?;
-            let documents = found.pointer("/hits/hits").and_then(Value::as_array);
+            let body = json!({"size": SAMPLE_SIZE, "_source": sources, "sort": sort, "track_total_hits": false});
+            let response = self.search(index, &body).await?;
+            let documents = response.pointer("/hits/hits").and_then(Value::as_array);
             let documents = documents.into_iter().flatten();
             for document in documents.filter_map(|document| document.get("_source")) {
-                let lists = sources.iter().filter_map(|field| {
-                    let list = shared_list(document, field)?;
-                    is_lost(rule, field, &list).then_some(list)
+                let shared_arrays = sources.iter().filter_map(|field| {
+                    let array = find_shared_array(document, field)?;
+                    erases_whole_array(rule, field, &array).then_some(array)
                 });
-                findings.extend(lists.map(|list| takes_others(index, &list, Loss::Documents)));
+                findings.extend(shared_arrays.map(|array| shared_array_finding(index, &array, CollateralLoss::Documents)));
             }
         }
         Ok(findings.into_iter().collect())
@@ -72,35 +72,35 @@ impl Server {
 
     /// Reports fields that hold the IDs of several entity types, unless the rule restricts the
     /// type.
-    pub async fn any_kinds(&self, rule: &IndexErasure) -> Result<Vec<Finding>, TargetError> {
+    pub async fn check_polymorphic_ids(&self, rule: &IndexErasure) -> Result<Vec<Finding>, TargetError> {
         let mut findings = Vec::new();
         for field in rule.fields.keys() {
-            let mut beginnings = vec![beginning(field)];
+            let mut prefixes = vec![field_prefix(field)];
             if !field.contains('.') {
                 // The field's first word, and common prefixes of type discriminator fields.
-                let word = field.split(|c: char| !c.is_lowercase()).next();
-                beginnings = vec![word.unwrap_or_default(), "content", "table", "model"];
+                let stem = field.split(|c: char| !c.is_lowercase()).next();
+                prefixes = vec![stem.unwrap_or_default(), "content", "table", "model"];
             }
-            let mappings = self.mappings(&rule.index, &beginnings).await?;
+            let mappings = self.mappings(&rule.index, &prefixes).await?;
             let indices = mappings.as_object().into_iter().flatten();
-            let beside: BTreeSet<&str> = indices
-                .filter_map(|(_, index)| beside(index.get("mappings")?, field))
+            let siblings: BTreeSet<&str> = indices
+                .filter_map(|(_, index)| sibling_fields(index.get("mappings")?, field))
                 .flatten()
                 .collect();
-            let told = rule.fields.keys().chain(rule.only.keys());
-            findings.extend(any_kind(&rule.index, field, told, beside));
+            let matched_fields = rule.fields.keys().chain(rule.only.keys());
+            findings.extend(polymorphic_id_finding(&rule.index, field, matched_fields, siblings));
         }
         Ok(findings)
     }
 
     /// Reports documents in which one of the rule's fields is not indexed because the index had
     /// reached its field limit.
-    pub async fn unindexed(
+    pub async fn check_ignored_fields(
         &self,
         rule: &IndexErasure,
-        indices: &Indices,
+        indices: &ResolvedIndices,
     ) -> Result<Option<Finding>, TargetError> {
-        if !indices.ignoring {
+        if !indices.ignores_excess_fields {
             return Ok(None);
         }
         let index = &rule.index;
@@ -111,8 +111,8 @@ impl Server {
             ends.chain([name.len()]).filter_map(|end| name.get(..end))
         });
         let ignored = json!({"terms": {"_ignored": names.collect::<BTreeSet<_>>()}});
-        let those = [&ignored];
-        let counts = self.count(index, &those, None, indices.by_segments).await?;
+        let queries = [&ignored];
+        let counts = self.count(index, &queries, None, indices.segment_replication).await?;
         let count: u64 = counts.into_iter().sum();
         let fields: Vec<&str> = rule.fields.keys().map(String::as_str).collect();
         let fields = fields.join(", ");
@@ -121,16 +121,16 @@ impl Server {
 
     /// Reports documents in cold storage or a failure store, which searches do not cover. Most
     /// servers have neither and return an error, which is ignored.
-    pub async fn outside(&self, index: &str) -> Vec<Finding> {
+    pub async fn check_unsearched_storage(&self, index: &str) -> Vec<Finding> {
         let mut findings = Vec::new();
         let pattern = json!({"filters": {"index_pattern": index}});
-        let cold = ["_cold", "indices", "_search"];
-        if let Some(listed) = self.perhaps(Method::POST, &cold, Some(&pattern)).await {
-            findings.extend(detached(&listed, index));
+        let cold_path = ["_cold", "indices", "_search"];
+        if let Some(listing) = self.try_request(Method::POST, &cold_path, Some(&pattern)).await {
+            findings.extend(cold_storage_finding(&listing, index));
         }
-        let streams = ["_data_stream", index];
-        if let Some(listed) = self.perhaps(Method::GET, &streams, None).await {
-            findings.extend(rejected(&listed, index));
+        let streams_path = ["_data_stream", index];
+        if let Some(listing) = self.try_request(Method::GET, &streams_path, None).await {
+            findings.extend(failure_store_finding(&listing, index));
         }
         findings
     }
@@ -138,10 +138,10 @@ impl Server {
 
 /// Returns the properties of the object that contains `field`. Returns `None` if that object is not
 /// mapped or `field` is a multi-field.
-fn beside<'m>(object: &'m Value, field: &str) -> Option<impl Iterator<Item = &'m str> + use<'m>> {
+fn sibling_fields<'m>(object: &'m Value, field: &str) -> Option<impl Iterator<Item = &'m str> + use<'m>> {
     let mut object = object;
-    let (way, _) = field.rsplit_once('.').unwrap_or_default();
-    for name in way.split('.').filter(|name| !name.is_empty()) {
+    let (parent_path, _) = field.rsplit_once('.').unwrap_or_default();
+    for name in parent_path.split('.').filter(|name| !name.is_empty()) {
         object = object.get("properties")?.get(name)?;
     }
     let fields = object.get("properties")?.as_object()?;
@@ -149,13 +149,13 @@ fn beside<'m>(object: &'m Value, field: &str) -> Option<impl Iterator<Item = &'m
 }
 
 /// Returns whether the rule erases this shared array whole.
-fn is_lost(rule: &IndexErasure, field: &str, list: &str) -> bool {
-    let Some(taken) = &rule.take_out else {
+fn erases_whole_array(rule: &IndexErasure, field: &str, array: &str) -> bool {
+    let Some(take_out) = &rule.take_out else {
         return true;
     };
     // The removed elements themselves contain an array with several data subjects.
-    let deeper = within(list, taken).is_some_and(|rest| !rest.is_empty());
-    within(field, taken).is_some() && deeper
+    let is_inside_element = relative_path(array, take_out).is_some_and(|rest| !rest.is_empty());
+    relative_path(field, take_out).is_some() && is_inside_element
 }
 
 /// Reports that no document matches the rule's `only` filter.
@@ -182,37 +182,37 @@ fn ignored_values(index: &str, fields: &str, count: u64) -> Finding {
 }
 
 /// Reports indices that Amazon OpenSearch Service has moved to cold storage.
-fn detached(listed: &Value, index: &str) -> Option<Finding> {
-    let indices = listed.get("indices")?.as_array()?.iter();
-    let names = indices.filter_map(|one| one.get("index")?.as_str());
+fn cold_storage_finding(listing: &Value, index: &str) -> Option<Finding> {
+    let indices = listing.get("indices")?.as_array()?.iter();
+    let names = indices.filter_map(|entry| entry.get("index")?.as_str());
     let names: Vec<&str> = names.collect();
-    let words = format!(
+    let message = format!(
         "index {} is in cold storage, so Domicile cannot search or erase its documents, and they reappear when the index is reattached. \
          Attach the index while requests are processed, or delete it before the requests are due",
-        some_of(&names)
+        summarize_names(&names)
     );
-    let finding = Finding::new(Severity::Omission, words)
+    let finding = Finding::new(Severity::Omission, message)
         .with_object(format!("{index}::cold"))
         .with_legacy_detail(legacy_text::cold_indices(&names));
     (!names.is_empty()).then_some(finding)
 }
 
 /// Reports data streams that keep rejected documents in a failure store.
-fn rejected(listed: &Value, index: &str) -> Option<Finding> {
-    let streams = listed.get("data_streams")?.as_array()?.iter();
-    let keeping = streams.filter(|stream| {
-        let kept = stream.pointer("/failure_store/indices");
-        kept.and_then(Value::as_array)
-            .is_some_and(|kept| !kept.is_empty())
+fn failure_store_finding(listing: &Value, index: &str) -> Option<Finding> {
+    let streams = listing.get("data_streams")?.as_array()?.iter();
+    let with_failures = streams.filter(|stream| {
+        let failure_indices = stream.pointer("/failure_store/indices");
+        failure_indices.and_then(Value::as_array)
+            .is_some_and(|failure_indices| !failure_indices.is_empty())
     });
-    let names = keeping.filter_map(|stream| stream.get("name")?.as_str());
+    let names = with_failures.filter_map(|stream| stream.get("name")?.as_str());
     let names: Vec<&str> = names.collect();
-    let words = format!(
+    let message = format!(
         "data stream {} keeps rejected documents in its failure store, which the rule does not search. Set the failure store's \
          retention to at most residueDays, or disable it and delete its indices",
-        some_of(&names)
+        summarize_names(&names)
     );
-    let finding = Finding::new(Severity::Omission, words)
+    let finding = Finding::new(Severity::Omission, message)
         .with_object(format!("{index}::failures"))
         .with_legacy_detail(legacy_text::failure_store(&names));
     (!names.is_empty()).then_some(finding)
@@ -223,59 +223,59 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_are_seen_beside_another() {
+    fn lists_sibling_fields() {
         let about =
             json!({"properties": {"item_id": {"type": "long"}, "item_type": {"type": "keyword"}}});
         let mapping = json!({"properties": {"about": about, "id": {"type": "text", "fields": {}}}});
-        let names = |field: &str| beside(&mapping, field).map(Iterator::collect::<Vec<_>>);
+        let names = |field: &str| sibling_fields(&mapping, field).map(Iterator::collect::<Vec<_>>);
         assert_eq!(names("about.item_id"), Some(vec!["item_id", "item_type"]));
         assert_eq!(names("id"), Some(vec!["about", "id"]));
         assert_eq!(names("id.raw"), None);
     }
 
     #[test]
-    fn what_is_kept_elsewhere_is_said() {
+    fn reports_cold_storage_and_failure_stores() {
         let cold = json!({"total_results": 4, "indices": [
             {"index": "orders-1"}, {"index": "orders-2"}, {"index": "orders-3"}, {"index": "orders-4"}]});
-        let finding = detached(&cold, "orders-*").unwrap();
+        let finding = cold_storage_finding(&cold, "orders-*").unwrap();
         assert!(
             finding.detail.contains("orders-3 (and 1 more)"),
             "{finding:?}"
         );
         assert_eq!(finding.about.as_deref(), Some("orders-*::cold"));
-        for nothing in [json!({"total_results": 0, "indices": []}), json!({})] {
-            assert_eq!(detached(&nothing, "orders-*"), None);
+        for empty in [json!({"total_results": 0, "indices": []}), json!({})] {
+            assert_eq!(cold_storage_finding(&empty, "orders-*"), None);
         }
-        let stream = |kept: Value| json!({"data_streams": [{"name": "logs", "failure_store": {"enabled": true, "indices": kept}}]});
-        let finding = rejected(&stream(json!([{"index_name": ".fs-logs-1"}])), "logs").unwrap();
+        let stream = |failure_indices: Value| json!({"data_streams": [{"name": "logs", "failure_store": {"enabled": true, "indices": failure_indices}}]});
+        let finding = failure_store_finding(&stream(json!([{"index_name": ".fs-logs-1"}])), "logs").unwrap();
         assert_eq!(finding.about.as_deref(), Some("logs::failures"));
-        assert_eq!(rejected(&stream(json!([])), "logs"), None);
-        let without = json!({"data_streams": [{"name": "logs", "indices": [{}]}]});
-        assert_eq!(rejected(&without, "logs"), None);
+        assert_eq!(failure_store_finding(&stream(json!([])), "logs"), None);
+        let no_failure_store = json!({"data_streams": [{"name": "logs", "indices": [{}]}]});
+        assert_eq!(failure_store_finding(&no_failure_store, "logs"), None);
     }
 
     #[test]
-    fn omissions_accepted_by_their_earlier_text_stay_accepted() {
+    fn findings_match_their_legacy_text() {
         let finding = unmatched_filter("notes", "kind, type");
-        let earlier = "no document of index notes has in kind, type what only says, so nobody is found there: correct it if it is \
+        let legacy = "no document of index notes has in kind, type what only says, so nobody is found there: correct it if it is \
             written otherwise";
-        assert!(finding.matches_acceptance(earlier), "{finding:?}");
+        assert!(finding.matches_acceptance(legacy), "{finding:?}");
         let finding = ignored_values("logs", "id", 7);
-        let earlier = "7 documents of index logs have id without its being indexed, since there were too many fields \
+        let legacy = "7 documents of index logs have id without its being indexed, since there were too many fields \
             (ignore_dynamic_beyond_limit) or it was malformed, so that no search finds people there: add the field to the mapping, and \
             index these documents anew";
-        assert!(finding.matches_acceptance(earlier), "{finding:?}");
+        assert!(finding.matches_acceptance(legacy), "{finding:?}");
         let cold =
             json!({"indices": [{"index": "a"}, {"index": "b"}, {"index": "c"}, {"index": "d"}]});
-        let finding = detached(&cold, "*").unwrap();
-        let earlier = "index a, b, c (and 1 others) is in cold storage, where nobody is found or erased, and whoever is in it is back \
+        let finding = cold_storage_finding(&cold, "*").unwrap();
+        let legacy = "index a, b, c (and 1 others) is in cold storage, where nobody is found or erased, and whoever is in it is back \
             when it is attached: attach it for requests, or have it deleted in time";
-        assert!(finding.matches_acceptance(earlier), "{finding:?}");
+        assert!(finding.matches_acceptance(legacy), "{finding:?}");
         let streams =
             json!({"data_streams": [{"name": "logs", "failure_store": {"indices": [{}]}}]});
-        let finding = rejected(&streams, "logs").unwrap();
-        let earlier = "data stream logs keeps documents that it rejected, as they were sent, and no search finds people in them \
+        let finding = failure_store_finding(&streams, "logs").unwrap();
+        let legacy = "data stream logs keeps documents that it rejected, as they were sent, and no search finds people in them \
             (failure store): have them expire within residueDays, or turn it off and delete its indices";
-        assert!(finding.matches_acceptance(earlier), "{finding:?}");
+        assert!(finding.matches_acceptance(legacy), "{finding:?}");
     }
 }

@@ -1,11 +1,11 @@
 //! Validates OpenSearch rules beyond what the CRD schema can check.
 
-use crate::several::within;
+use crate::several::relative_path;
 use domicile_api::rights_targets::IndexErasure;
 
 /// Validates all rules of a target. Fails if a rule would match every document or miss part of a
 /// data subject's data.
-pub fn valid(rules: &[IndexErasure]) -> anyhow::Result<()> {
+pub fn validate_rules(rules: &[IndexErasure]) -> anyhow::Result<()> {
     let allowed =
         |c: char| !c.is_control() && !c.is_ascii_uppercase() && !" \\/?\"<>|,#:".contains(c);
     for rule in rules {
@@ -22,29 +22,29 @@ pub fn valid(rules: &[IndexErasure]) -> anyhow::Result<()> {
             !rule.fields.is_empty(),
             "the rule for index {index} has no \"where\" fields, so it would erase every document"
         );
-        let mut both = rule.only.keys();
-        if let Some(field) = both.find(|field| rule.fields.contains_key(*field)) {
+        let mut only_fields = rule.only.keys();
+        if let Some(field) = only_fields.find(|field| rule.fields.contains_key(*field)) {
             anyhow::bail!(
                 "the rule for index {index} lists field {field} in both \"where\" and \"only\"; remove it from one of them"
             );
         }
-        let Some(list) = &rule.take_out else {
+        let Some(array) = &rule.take_out else {
             continue;
         };
-        let beside = |field: &&String| within(field, list).is_none();
+        let is_outside_array = |field: &&String| relative_path(field, array).is_none();
         anyhow::ensure!(
-            !rule.fields.keys().all(|field| beside(&field)),
-            "the rule for index {index} sets takeOut: {list}, but \"where\" has no field inside that array to identify the data \
+            !rule.fields.keys().all(|field| is_outside_array(&field)),
+            "the rule for index {index} sets takeOut: {array}, but \"where\" has no field inside that array to identify the data \
              subject's elements"
         );
         // Once an element is removed from one array, other rules can no longer match on it.
-        let mut others = rules.iter().filter_map(|rule| rule.take_out.as_ref());
-        let mut fields = rule.fields.keys().filter(beside);
-        if let Some(field) = fields.find(|field| others.any(|other| within(field, other).is_some()))
+        let mut take_out_arrays = rules.iter().filter_map(|rule| rule.take_out.as_ref());
+        let mut fields = rule.fields.keys().filter(is_outside_array);
+        if let Some(field) = fields.find(|field| take_out_arrays.any(|other| relative_path(field, other).is_some()))
         {
             anyhow::bail!(
-                "the rule for index {index} sets takeOut: {list} and matches on {field}, but another rule removes the array elements \
-                 that hold {field}; match only on fields inside {list}"
+                "the rule for index {index} sets takeOut: {array} and matches on {field}, but another rule removes the array elements \
+                 that hold {field}; match only on fields inside {array}"
             );
         }
     }
@@ -55,20 +55,20 @@ pub fn valid(rules: &[IndexErasure]) -> anyhow::Result<()> {
 mod tests {
     use super::*;
 
-    fn rule(index: &str, fields: &[&str], list: Option<&str>) -> IndexErasure {
+    fn rule(index: &str, fields: &[&str], array: Option<&str>) -> IndexErasure {
         let fields = fields.iter();
         IndexErasure {
             index: index.into(),
             fields: fields.map(|f| ((*f).into(), "id".into())).collect(),
-            take_out: list.map(str::to_owned),
+            take_out: array.map(str::to_owned),
             ..IndexErasure::default()
         }
     }
 
     #[test]
-    fn an_index_has_any_name_that_the_server_allows() {
+    fn accepts_only_valid_index_names() {
         for name in ["orders-*", ".kibana", "kunden-größe", "a+b%", "2026.01"] {
-            assert!(valid(&[rule(name, &["id"], None)]).is_ok(), "{name}");
+            assert!(validate_rules(&[rule(name, &["id"], None)]).is_ok(), "{name}");
         }
         for name in [
             "",
@@ -82,30 +82,30 @@ mod tests {
             "a b",
             "a::failures",
         ] {
-            let said = valid(&[rule(name, &["id"], None)]).unwrap_err();
+            let error = validate_rules(&[rule(name, &["id"], None)]).unwrap_err();
             assert!(
-                said.to_string().contains("not a valid index name"),
+                error.to_string().contains("not a valid index name"),
                 "{name}"
             );
         }
     }
 
     #[test]
-    fn it_is_known_whose_an_element_is() {
+    fn take_out_rule_must_identify_its_elements() {
         let chat = rule("chat", &["members.id"], Some("members"));
         let by_room = rule("chat", &["room", "members.id"], Some("members"));
         let texts = rule("chat", &["members.id", "texts.from"], Some("texts"));
-        assert!(valid(&[chat.clone(), by_room]).is_ok());
-        assert!(valid(std::slice::from_ref(&texts)).is_ok());
-        let said = valid(&[chat, texts]).unwrap_err().to_string();
+        assert!(validate_rules(&[chat.clone(), by_room]).is_ok());
+        assert!(validate_rules(std::slice::from_ref(&texts)).is_ok());
+        let error = validate_rules(&[chat, texts]).unwrap_err().to_string();
         assert!(
-            said.contains("members.id, but another rule removes"),
-            "{said}"
+            error.contains("members.id, but another rule removes"),
+            "{error}"
         );
-        let said = valid(&[rule("chat", &["owner"], Some("members"))]).unwrap_err();
+        let error = validate_rules(&[rule("chat", &["owner"], Some("members"))]).unwrap_err();
         assert!(
-            said.to_string().contains("no field inside that array"),
-            "{said}"
+            error.to_string().contains("no field inside that array"),
+            "{error}"
         );
     }
 }

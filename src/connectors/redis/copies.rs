@@ -18,23 +18,23 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::server::Server;
+use super::server::ServerInfo;
 use domicile_ledger::model::Evidence;
 
 /// Time after which an AOF write is on disk regardless of `appendfsync`. Linux delays writeback for
 /// at most half as long.
-const ON_DISK: Duration = Duration::from_secs(60);
+const WRITEBACK_DELAY: Duration = Duration::from_secs(60);
 /// Minimum delay before probing again while keys may reappear. The delay grows, because most
 /// servers save within minutes or an hour.
-const FIRST_LOOK: Duration = Duration::from_secs(30);
+const MIN_RECHECK_DELAY: Duration = Duration::from_secs(30);
 /// Maximum delay between two probes. After this time, a replica without the erasure is considered
 /// shut down and a missing snapshot is considered overdue.
-pub const LONG: Duration = Duration::from_secs(3600);
+pub const MAX_RECHECK_DELAY: Duration = Duration::from_secs(3600);
 
 /// The server's state right after an erasure. It is stored in the evidence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Mark {
+pub struct ErasureCheckpoint {
     /// The `run_id` of the server process.
     pub server: String,
     /// The server's time at or after the erasure.
@@ -42,13 +42,13 @@ pub struct Mark {
     /// Number of connected replicas.
     pub replicas: usize,
     /// The server's counters at that time.
-    pub counted: Counted,
+    pub counted: ServerCounters,
 }
 
 /// Replication and persistence counters from `INFO`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Counted {
+pub struct ServerCounters {
     /// The replication offset, in bytes.
     pub written: u64,
     /// Number of snapshots started, if the server reports it.
@@ -64,16 +64,16 @@ pub struct Counted {
     pub rewrites: Option<u64>,
 }
 
-impl Mark {
+impl ErasureCheckpoint {
     /// Reads the checkpoint from an erasure's evidence. Returns `None` if the evidence is
     /// incomplete or from an earlier release.
     #[must_use]
-    pub fn read(erased: &Evidence) -> Option<Self> {
+    pub fn from_evidence(erased: &Evidence) -> Option<Self> {
         serde_json::from_value(Value::Object(erased.0.clone())).ok()
     }
 
     #[must_use]
-    pub fn evidence(&self) -> Map<String, Value> {
+    pub fn to_evidence(&self) -> Map<String, Value> {
         match serde_json::to_value(self) {
             Ok(Value::Object(evidence)) => evidence,
             _ => Map::new(),
@@ -82,17 +82,17 @@ impl Mark {
 
     /// Builds the checkpoint from server info that was read after the erasure.
     #[must_use]
-    pub fn of(server: &Server) -> Self {
+    pub fn from_server_info(server: &ServerInfo) -> Self {
         Self {
             server: server.run_id.clone(),
-            erased_at: server.at,
-            replicas: server.replicas.len(),
-            counted: Counted {
-                written: server.written,
-                snapshots: server.snapshot.begun,
-                snapshot_done: server.snapshot.done,
-                snapshot_running: server.snapshot.running,
-                rewrites: server.log.begun,
+            erased_at: server.time,
+            replicas: server.replica_offsets.len(),
+            counted: ServerCounters {
+                written: server.repl_offset,
+                snapshots: server.snapshot.save_count,
+                snapshot_done: server.snapshot.last_save_time,
+                snapshot_running: server.snapshot.in_progress,
+                rewrites: server.aof.rewrite_count,
             },
         }
     }
@@ -100,17 +100,17 @@ impl Mark {
 
 /// Where erased keys may remain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Left {
+pub enum KeyRemnants {
     /// No known file or replica can hold the keys.
     Nothing,
     /// The keys may remain in files that are not served.
     Files,
     /// The keys would be served again after a crash or failover.
-    Returning {
+    MayReappear {
         /// Delay until the next probe.
-        again: Duration,
+        recheck_after: Duration,
         /// Whether the server should have written a snapshot by now.
-        overdue: bool,
+        snapshot_overdue: bool,
     },
     /// The evidence is insufficient, so the erasure must be repeated.
     Unknown,
@@ -118,104 +118,104 @@ pub enum Left {
 
 /// The state of a persistence file relative to an erasure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum File {
+enum FileState {
     /// The file does not exist, was started after the erasure, or holds only keys that are still in
     /// memory.
-    Younger,
+    Clean,
     /// The file may hold the erased keys, but a restart would not load them.
-    Idle,
+    Inert,
     /// The file may hold the erased keys.
-    Older,
+    Stale,
     Unknown,
 }
 
 /// Determines where erased keys may remain, as far as the server reports. `fsync_always` means that
 /// the AOF is flushed before each reply.
 #[must_use]
-pub fn left(server: &Server, mark: Option<&Mark>, synced: bool) -> Left {
-    if server.hides_copies {
-        return hidden(server, mark);
+pub fn assess_remnants(server: &ServerInfo, checkpoint: Option<&ErasureCheckpoint>, fsync_always: bool) -> KeyRemnants {
+    if server.is_managed {
+        return assess_managed_server(server, checkpoint);
     }
-    let alone = server.replicas.is_empty()
-        && !server.replica_away
-        && mark.is_none_or(|mark| mark.replicas == 0);
-    if alone && !server.snapshot.there && !server.log.there {
-        return Left::Nothing;
+    let standalone = server.replica_offsets.is_empty()
+        && !server.replica_disconnected
+        && checkpoint.is_none_or(|checkpoint| checkpoint.replicas == 0);
+    if standalone && !server.snapshot.may_exist && !server.aof.exists {
+        return KeyRemnants::Nothing;
     }
-    let Some(mark) = mark else {
-        return Left::Unknown;
+    let Some(checkpoint) = checkpoint else {
+        return KeyRemnants::Unknown;
     };
-    let since = server.at.duration_since(mark.erased_at);
-    let since = Duration::try_from(since.max(SignedDuration::ZERO)).unwrap_or_default();
-    let later = since.clamp(FIRST_LOOK, LONG);
-    let (snapshot, log) = (snapshot(server, &mark.counted), log(server, &mark.counted));
-    if server.log.on {
+    let since_erasure = server.time.duration_since(checkpoint.erased_at);
+    let since_erasure = Duration::try_from(since_erasure.max(SignedDuration::ZERO)).unwrap_or_default();
+    let recheck_delay = since_erasure.clamp(MIN_RECHECK_DELAY, MAX_RECHECK_DELAY);
+    let (snapshot, aof) = (snapshot_state(server, &checkpoint.counted), aof_state(server, &checkpoint.counted));
+    if server.aof.enabled {
         // A restart loads the AOF, not the snapshot.
-        if log == File::Older && (server.log.unwritten || !synced && since < ON_DISK) {
-            let again = ON_DISK.saturating_sub(since).max(Duration::from_secs(1));
-            return Left::Returning {
-                again,
-                overdue: false,
+        if aof == FileState::Stale && (server.aof.last_write_failed || !fsync_always && since_erasure < WRITEBACK_DELAY) {
+            let recheck_after = WRITEBACK_DELAY.saturating_sub(since_erasure).max(Duration::from_secs(1));
+            return KeyRemnants::MayReappear {
+                recheck_after,
+                snapshot_overdue: false,
             };
         }
     } else {
         match snapshot {
-            File::Younger | File::Idle => {}
+            FileState::Clean | FileState::Inert => {}
             // The snapshot is only assumed to exist. Most such servers never write one, so stop
             // waiting.
-            _ if server.snapshot.guessed && since >= LONG => {}
-            File::Unknown => return Left::Unknown,
-            File::Older => {
-                return Left::Returning {
-                    again: later,
-                    overdue: since >= LONG,
+            _ if server.snapshot.assumed && since_erasure >= MAX_RECHECK_DELAY => {}
+            FileState::Unknown => return KeyRemnants::Unknown,
+            FileState::Stale => {
+                return KeyRemnants::MayReappear {
+                    recheck_after: recheck_delay,
+                    snapshot_overdue: since_erasure >= MAX_RECHECK_DELAY,
                 };
             }
         }
     }
-    if behind(server, mark) > 0 && since < LONG {
-        return Left::Returning {
-            again: later,
-            overdue: false,
+    if lagging_replica_count(server, checkpoint) > 0 && since_erasure < MAX_RECHECK_DELAY {
+        return KeyRemnants::MayReappear {
+            recheck_after: recheck_delay,
+            snapshot_overdue: false,
         };
     }
-    if alone && snapshot == File::Younger && log == File::Younger {
-        Left::Nothing
+    if standalone && snapshot == FileState::Clean && aof == FileState::Clean {
+        KeyRemnants::Nothing
     } else {
-        Left::Files
+        KeyRemnants::Files
     }
 }
 
 /// Assesses a managed server that reports neither files nor replicas. Assumes that replicas apply
 /// writes at once and that writes reach the disk soon.
-fn hidden(server: &Server, mark: Option<&Mark>) -> Left {
-    let Some(mark) = mark else {
-        return Left::Unknown;
+fn assess_managed_server(server: &ServerInfo, checkpoint: Option<&ErasureCheckpoint>) -> KeyRemnants {
+    let Some(checkpoint) = checkpoint else {
+        return KeyRemnants::Unknown;
     };
-    let since = server.at.duration_since(mark.erased_at);
-    let since = Duration::try_from(since.max(SignedDuration::ZERO)).unwrap_or_default();
-    if since >= ON_DISK {
-        return Left::Files;
+    let since_erasure = server.time.duration_since(checkpoint.erased_at);
+    let since_erasure = Duration::try_from(since_erasure.max(SignedDuration::ZERO)).unwrap_or_default();
+    if since_erasure >= WRITEBACK_DELAY {
+        return KeyRemnants::Files;
     }
-    Left::Returning {
-        again: ON_DISK.saturating_sub(since).max(Duration::from_secs(1)),
-        overdue: false,
+    KeyRemnants::MayReappear {
+        recheck_after: WRITEBACK_DELAY.saturating_sub(since_erasure).max(Duration::from_secs(1)),
+        snapshot_overdue: false,
     }
 }
 
 /// Describes the state of the server's persistence files for the evidence.
 #[must_use]
-pub fn disk(server: &Server, mark: &Mark) -> &'static str {
-    if server.hides_copies {
+pub fn describe_disk_state(server: &ServerInfo, checkpoint: &ErasureCheckpoint) -> &'static str {
+    if server.is_managed {
         return "unknown: the managed service does not report its persistence files or replicas";
     }
     let files = [
-        (server.snapshot.there, snapshot(server, &mark.counted)),
-        (server.log.there, log(server, &mark.counted)),
+        (server.snapshot.may_exist, snapshot_state(server, &checkpoint.counted)),
+        (server.aof.exists, aof_state(server, &checkpoint.counted)),
     ];
-    if files.iter().all(|(there, _)| !there) {
+    if files.iter().all(|(exists, _)| !exists) {
         "no persistence files were written"
-    } else if files.iter().all(|(_, file)| *file == File::Younger) {
+    } else if files.iter().all(|(_, file)| *file == FileState::Clean) {
         "persistence files hold only data that is still in memory"
     } else {
         "persistence files may predate the erasure"
@@ -224,62 +224,62 @@ pub fn disk(server: &Server, mark: &Mark) -> &'static str {
 
 /// Returns the number of replicas that lack the erasure or have disconnected.
 #[must_use]
-pub fn behind(server: &Server, mark: &Mark) -> usize {
-    let known = server.replicas.len().max(mark.replicas);
-    let known = known.max(usize::from(server.replica_away));
-    known.saturating_sub(server.followers(mark.counted.written))
+pub fn lagging_replica_count(server: &ServerInfo, checkpoint: &ErasureCheckpoint) -> usize {
+    let expected = server.replica_offsets.len().max(checkpoint.replicas);
+    let expected = expected.max(usize::from(server.replica_disconnected));
+    expected.saturating_sub(server.replicas_at_offset(checkpoint.counted.written))
 }
 
-fn snapshot(server: &Server, then: &Counted) -> File {
-    match compared(server, then) {
+fn snapshot_state(server: &ServerInfo, at_erasure: &ServerCounters) -> FileState {
+    match compare_snapshot(server, at_erasure) {
         // A restart would load no key that is not in memory. A server without changes also writes
         // no new snapshot.
-        File::Older | File::Unknown if !server.snapshot.outdated => File::Idle,
+        FileState::Stale | FileState::Unknown if !server.snapshot.outdated => FileState::Inert,
         file => file,
     }
 }
 
-fn compared(server: &Server, then: &Counted) -> File {
-    let now = &server.snapshot;
+fn compare_snapshot(server: &ServerInfo, at_erasure: &ServerCounters) -> FileState {
+    let current = &server.snapshot;
     // With an AOF, the dataset was loaded from that file, and the snapshot may be much older.
-    let same = !server.log.there && !now.outdated && !now.has_expired;
-    if !now.there || same {
-        return File::Younger;
+    let matches_memory = !server.aof.exists && !current.outdated && !current.has_expired_keys;
+    if !current.may_exist || matches_memory {
+        return FileState::Clean;
     }
-    match (now.begun, then.snapshots) {
+    match (current.save_count, at_erasure.snapshots) {
         (Some(count), Some(before)) if count >= before => {
-            if is_younger(count, before, now.running, now.failed) {
-                File::Younger
+            if started_after(count, before, current.in_progress, current.last_save_failed) {
+                FileState::Clean
             } else {
-                File::Older
+                FileState::Stale
             }
         }
         // The counter is missing or was reset. A snapshot that finished after the erasure may have
         // started before it.
-        _ if then.snapshot_running && now.running => File::Older,
-        _ if then.snapshot_running => File::Unknown,
-        _ if now.done > then.snapshot_done => File::Younger,
-        _ => File::Older,
+        _ if at_erasure.snapshot_running && current.in_progress => FileState::Stale,
+        _ if at_erasure.snapshot_running => FileState::Unknown,
+        _ if current.last_save_time > at_erasure.snapshot_done => FileState::Clean,
+        _ => FileState::Stale,
     }
 }
 
-fn log(server: &Server, then: &Counted) -> File {
-    let now = &server.log;
-    if !now.there {
-        return File::Younger;
+fn aof_state(server: &ServerInfo, at_erasure: &ServerCounters) -> FileState {
+    let current = &server.aof;
+    if !current.exists {
+        return FileState::Clean;
     }
-    match (now.begun, then.rewrites) {
+    match (current.rewrite_count, at_erasure.rewrites) {
         (Some(count), Some(before))
-            if now.on && is_younger(count, before, now.running, now.failed) =>
+            if current.enabled && started_after(count, before, current.rewrite_in_progress, current.last_rewrite_failed) =>
         {
-            File::Younger
+            FileState::Clean
         }
-        _ => File::Older,
+        _ => FileState::Stale,
     }
 }
 
 /// Returns whether the last completed file was started after the counter had the value `before`.
-fn is_younger(count: u64, before: u64, running: bool, failed: bool) -> bool {
+fn started_after(count: u64, before: u64, running: bool, failed: bool) -> bool {
     !failed && count.saturating_sub(u64::from(running)) > before
 }
 

@@ -10,12 +10,12 @@ use domicile_buckets::tls::{URL_SECRET_REMEDY, tls_failure};
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Converts a Redis error to a failure with the message "failed to `operation`: ...".
-pub fn failure(error: &RedisError, doing: &str) -> TargetError {
+pub fn classify_error(error: &RedisError, operation: &str) -> TargetError {
     use ServerErrorKind as Kind;
     if let Some(failure) = tls_failure(error, URL_SECRET_REMEDY) {
         return failure;
     }
-    let (reason, words) = match error.kind() {
+    let (reason, cause) = match error.kind() {
         _ if error.is_timeout() => (
             FailureReason::Timeout,
             "timed out waiting for a response from Redis",
@@ -72,10 +72,10 @@ pub fn failure(error: &RedisError, doing: &str) -> TargetError {
             "the response from Redis could not be parsed",
         ),
     };
-    TargetError::new(reason, format!("failed to {doing}: {words}"))
+    TargetError::new(reason, format!("failed to {operation}: {cause}"))
 }
 
-pub fn silence(timeout: Duration) -> TargetError {
+pub fn connect_timeout(timeout: Duration) -> TargetError {
     let seconds = timeout.as_secs_f32();
     TargetError::new(
         FailureReason::Unreachable,

@@ -11,130 +11,130 @@ use redis::RedisResult;
 use redis::aio::MultiplexedConnection;
 
 use super::Redis;
-use super::fault::failure;
-use crate::templates::{Index, Pattern};
+use super::fault::classify_error;
+use crate::templates::{PatternIndex, KeyPattern};
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// The `COUNT` of one `SCAN` call. The server serves no other client during the call.
-const STEP: usize = 1000;
+const SCAN_COUNT: usize = 1000;
 /// Maximum number of commands per pipeline, and of keys per command.
-const MANY: usize = 500;
+const MAX_BATCH_SIZE: usize = 500;
 /// Up to this many patterns are scanned individually, which transfers only their keys. Above it,
 /// one scan per template returns the keys of all data subjects, and they are matched locally.
-const FEW: usize = 4;
+const MAX_INDIVIDUAL_SCANS: usize = 4;
 
 /// The key patterns of one data subject.
-pub struct Person {
+pub struct SubjectKeys {
     /// Position of the data subject in the batch.
-    pub place: usize,
+    pub position: usize,
     /// Each pattern with the index of its template.
-    pub patterns: Vec<(usize, Pattern)>,
+    pub patterns: Vec<(usize, KeyPattern)>,
 }
 
 /// The operation to apply to matching keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Doing {
-    Erasing,
-    Reading,
+pub enum KeyOperation {
+    Delete,
+    Count,
 }
 
 /// For each data subject, the number of keys per template or a failure.
-pub type Counts = Vec<Result<Vec<u64>, TargetError>>;
+pub type KeyCounts = Vec<Result<Vec<u64>, TargetError>>;
 
 /// One full scan of the keyspace.
-struct Walk<'p> {
+struct KeyspaceScan<'p> {
     glob: Vec<u8>,
-    index: Index<'p>,
+    index: PatternIndex<'p>,
     template: usize,
-    begun: Instant,
+    started_at: Instant,
 }
 
 impl Redis {
     /// Deletes or counts the keys of these data subjects.
-    pub(super) async fn go(
+    pub(super) async fn process_keys(
         &self,
         connection: &mut MultiplexedConnection,
-        people: &[Person],
-        doing: Doing,
-    ) -> Result<Counts, TargetError> {
-        let mut counts: Counts = vec![Ok(vec![0; self.templates.len()]); people.len()];
-        let mut named = Vec::new();
+        batch: &[SubjectKeys],
+        operation: KeyOperation,
+    ) -> Result<KeyCounts, TargetError> {
+        let mut counts: KeyCounts = vec![Ok(vec![0; self.templates.len()]); batch.len()];
+        let mut exact_keys = Vec::new();
         // Wildcard patterns and their owners, by template.
-        let mut open: BTreeMap<usize, Vec<(usize, &Pattern)>> = BTreeMap::new();
-        for (who, person) in people.iter().enumerate() {
-            for (template, pattern) in &person.patterns {
-                match pattern.exact() {
-                    Some(key) => named.push((who, *template, vec![key.to_vec()])),
-                    None => open.entry(*template).or_default().push((who, pattern)),
+        let mut wildcard_patterns: BTreeMap<usize, Vec<(usize, &KeyPattern)>> = BTreeMap::new();
+        for (owner, member) in batch.iter().enumerate() {
+            for (template, pattern) in &member.patterns {
+                match pattern.exact_key() {
+                    Some(key) => exact_keys.push((owner, *template, vec![key.to_vec()])),
+                    None => wildcard_patterns.entry(*template).or_default().push((owner, pattern)),
                 }
             }
         }
         // One EXISTS for all keys is much faster than one per data subject.
-        if doing == Doing::Erasing || !none_there(connection, &named).await? {
-            self.act(connection, &named, doing, &mut counts).await?;
+        if operation == KeyOperation::Delete || !none_exist(connection, &exact_keys).await? {
+            self.apply_operation(connection, &exact_keys, operation, &mut counts).await?;
         }
-        let begun = Instant::now();
-        let patterns: usize = open.values().map(Vec::len).sum();
-        for (template, patterns_of) in &open {
-            let Some(everybody) = self.templates.get(*template) else {
+        let started_at = Instant::now();
+        let pattern_count: usize = wildcard_patterns.values().map(Vec::len).sum();
+        for (template, owned_patterns) in &wildcard_patterns {
+            let Some(key_template) = self.templates.get(*template) else {
                 continue;
             };
-            if patterns <= FEW {
-                for one in patterns_of {
-                    let walk = Walk {
-                        glob: one.1.glob(),
-                        index: Index::new(std::slice::from_ref(one)),
+            if pattern_count <= MAX_INDIVIDUAL_SCANS {
+                for owned_pattern in owned_patterns {
+                    let scan = KeyspaceScan {
+                        glob: owned_pattern.1.glob(),
+                        index: PatternIndex::new(std::slice::from_ref(owned_pattern)),
                         template: *template,
-                        begun,
+                        started_at,
                     };
-                    self.walk(connection, &walk, doing, &mut counts).await?;
+                    self.run_scan(connection, &scan, operation, &mut counts).await?;
                 }
             } else {
-                let walk = Walk {
-                    glob: everybody.everybody(),
-                    index: Index::new(patterns_of),
+                let scan = KeyspaceScan {
+                    glob: key_template.wildcard_glob(),
+                    index: PatternIndex::new(owned_patterns),
                     template: *template,
-                    begun,
+                    started_at,
                 };
-                self.walk(connection, &walk, doing, &mut counts).await?;
+                self.run_scan(connection, &scan, operation, &mut counts).await?;
             }
         }
         Ok(counts)
     }
 
     /// Scans the whole keyspace once and applies the operation to the matching keys.
-    async fn walk(
+    async fn run_scan(
         &self,
         connection: &mut MultiplexedConnection,
-        walk: &Walk<'_>,
-        doing: Doing,
-        counts: &mut Counts,
+        scan: &KeyspaceScan<'_>,
+        operation: KeyOperation,
+        counts: &mut KeyCounts,
     ) -> Result<(), TargetError> {
         let mut cursor = 0_u64;
         loop {
-            let (next, keys) = scan(connection, &walk.glob, cursor).await?;
-            let mut found: BTreeMap<usize, Vec<Vec<u8>>> = BTreeMap::new();
+            let (next, keys) = scan_page(connection, &scan.glob, cursor).await?;
+            let mut keys_by_owner: BTreeMap<usize, Vec<Vec<u8>>> = BTreeMap::new();
             for key in keys {
-                for who in walk.index.whose(&key) {
-                    let keys = found.entry(who).or_default();
+                for owner in scan.index.owners(&key) {
+                    let keys = keys_by_owner.entry(owner).or_default();
                     // Two spellings of an identifier may match the same key.
                     if keys.last() != Some(&key) {
                         keys.push(key.clone());
                     }
                 }
             }
-            let mut named = Vec::new();
-            for (who, keys) in found {
-                for keys in keys.chunks(MANY) {
-                    named.push((who, walk.template, keys.to_vec()));
+            let mut key_groups = Vec::new();
+            for (owner, keys) in keys_by_owner {
+                for keys in keys.chunks(MAX_BATCH_SIZE) {
+                    key_groups.push((owner, scan.template, keys.to_vec()));
                 }
             }
-            self.act(connection, &named, doing, counts).await?;
+            self.apply_operation(connection, &key_groups, operation, counts).await?;
             cursor = next;
             if cursor == 0 {
                 return Ok(());
             }
-            if walk.begun.elapsed() > self.limits.operation {
+            if scan.started_at.elapsed() > self.limits.operation {
                 return Err(TargetError::new(
                     FailureReason::Timeout,
                     format!(
@@ -148,42 +148,42 @@ impl Redis {
 
     /// Deletes keys or counts the existing ones. Each group holds an owner, a template index and
     /// the keys.
-    async fn act(
+    async fn apply_operation(
         &self,
         connection: &mut MultiplexedConnection,
-        named: &[(usize, usize, Vec<Vec<u8>>)],
-        doing: Doing,
-        counts: &mut Counts,
+        key_groups: &[(usize, usize, Vec<Vec<u8>>)],
+        operation: KeyOperation,
+        counts: &mut KeyCounts,
     ) -> Result<(), TargetError> {
-        let (command, words) = match doing {
-            Doing::Erasing => ("UNLINK", "delete keys"),
-            Doing::Reading => ("EXISTS", "check whether keys exist"),
+        let (command, description) = match operation {
+            KeyOperation::Delete => ("UNLINK", "delete keys"),
+            KeyOperation::Count => ("EXISTS", "check whether keys exist"),
         };
-        for some in named.chunks(MANY) {
+        for chunk in key_groups.chunks(MAX_BATCH_SIZE) {
             let mut pipeline = redis::pipe();
             // An error for one data subject must not fail the others.
             pipeline.ignore_errors();
-            for (_, _, keys) in some {
+            for (_, _, keys) in chunk {
                 let command = pipeline.cmd(command);
                 for key in keys {
                     command.arg(key.as_slice());
                 }
             }
-            let answers: RedisResult<Vec<RedisResult<u64>>> =
+            let replies: RedisResult<Vec<RedisResult<u64>>> =
                 pipeline.query_async(connection).await;
-            let answers = answers.map_err(|e| failure(&e, words))?;
-            if answers.len() != some.len() {
+            let replies = replies.map_err(|e| classify_error(&e, description))?;
+            if replies.len() != chunk.len() {
                 return Err(TargetError::new(
                     FailureReason::Protocol,
                     format!(
-                        "failed to {words}: Redis returned the wrong number of replies to a pipeline"
+                        "failed to {description}: Redis returned the wrong number of replies to a pipeline"
                     ),
                 ));
             }
-            for ((who, template, _), answer) in some.iter().zip(answers) {
-                if let Some(count) = counts.get_mut(*who) {
-                    let answer = answer.map_err(|e| failure(&e, words));
-                    take(count, *template, answer);
+            for ((owner, template, _), reply) in chunk.iter().zip(replies) {
+                if let Some(count) = counts.get_mut(*owner) {
+                    let reply = reply.map_err(|e| classify_error(&e, description));
+                    record_reply(count, *template, reply);
                 }
             }
         }
@@ -193,21 +193,21 @@ impl Redis {
 
 /// Returns whether the server confirms that none of these keys exists. A rejected command returns
 /// `false`, because the rejection may apply to only some keys.
-async fn none_there(
+async fn none_exist(
     connection: &mut MultiplexedConnection,
-    named: &[(usize, usize, Vec<Vec<u8>>)],
+    key_groups: &[(usize, usize, Vec<Vec<u8>>)],
 ) -> Result<bool, TargetError> {
-    for some in named.chunks(MANY) {
+    for chunk in key_groups.chunks(MAX_BATCH_SIZE) {
         let mut exists = redis::cmd("EXISTS");
-        for key in some.iter().flat_map(|(_, _, keys)| keys) {
+        for key in chunk.iter().flat_map(|(_, _, keys)| keys) {
             exists.arg(key.as_slice());
         }
-        let answer: RedisResult<u64> = exists.query_async(connection).await;
-        match answer {
+        let reply: RedisResult<u64> = exists.query_async(connection).await;
+        match reply {
             Ok(0) => {}
             Ok(_) => return Ok(false),
             Err(e) if e.code().is_some() => return Ok(false),
-            Err(e) => return Err(failure(&e, "check whether keys exist")),
+            Err(e) => return Err(classify_error(&e, "check whether keys exist")),
         }
     }
     Ok(true)
@@ -215,29 +215,29 @@ async fn none_there(
 
 /// Runs one `SCAN` call. Returns the next cursor, which is 0 at the end, and the matching keys,
 /// possibly with duplicates.
-pub async fn scan(
+pub async fn scan_page(
     connection: &mut MultiplexedConnection,
     glob: &[u8],
-    from: u64,
+    cursor: u64,
 ) -> Result<(u64, Vec<Vec<u8>>), TargetError> {
-    let mut scan = redis::cmd("SCAN");
-    scan.arg(from).arg("MATCH").arg(glob).arg("COUNT").arg(STEP);
-    let answer = scan.query_async(connection).await;
-    answer.map_err(|e| failure(&e, "scan the keyspace"))
+    let mut command = redis::cmd("SCAN");
+    command.arg(cursor).arg("MATCH").arg(glob).arg("COUNT").arg(SCAN_COUNT);
+    let reply = command.query_async(connection).await;
+    reply.map_err(|e| classify_error(&e, "scan the keyspace"))
 }
 
 /// Adds one reply to a data subject's counts. A failure is marked as possibly applied if other keys
 /// were deleted, because a retry will not find them.
-fn take(count: &mut Result<Vec<u64>, TargetError>, template: usize, answer: Result<u64, TargetError>) {
-    match (&mut *count, answer) {
+fn record_reply(count: &mut Result<Vec<u64>, TargetError>, template: usize, reply: Result<u64, TargetError>) {
+    match (&mut *count, reply) {
         (Ok(by_template), Ok(n)) => {
-            if let Some(of) = by_template.get_mut(template) {
-                *of += n;
+            if let Some(total) = by_template.get_mut(template) {
+                *total += n;
             }
         }
         (Ok(by_template), Err(failure)) => {
-            let some = by_template.iter().any(|n| *n > 0);
-            *count = Err(if some {
+            let any_deleted = by_template.iter().any(|n| *n > 0);
+            *count = Err(if any_deleted {
                 failure.mark_maybe_applied()
             } else {
                 failure
@@ -253,19 +253,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_remembers_what_was_removed_beside_it() {
+    fn failure_records_that_other_keys_were_deleted() {
         let refused = || Err(TargetError::new(FailureReason::Refused, "why"));
-        for (answers, perhaps) in [
+        for (replies, expected) in [
             ([Ok(0), refused(), Ok(0)], false),
             ([Ok(1), refused(), Ok(0)], true),
             ([refused(), Ok(0), Ok(2)], true),
             ([refused(), Ok(0), refused()], false),
         ] {
             let mut count = Ok(vec![0; 3]);
-            for (template, answer) in answers.into_iter().enumerate() {
-                take(&mut count, template, answer);
+            for (template, reply) in replies.into_iter().enumerate() {
+                record_reply(&mut count, template, reply);
             }
-            assert_eq!(count.unwrap_err().maybe_applied, perhaps);
+            assert_eq!(count.unwrap_err().maybe_applied, expected);
         }
     }
 }

@@ -24,11 +24,11 @@ use tokio::sync::Mutex;
 use tracing::debug;
 
 use self::connection::Connection;
-use self::copies::{Left, Mark, left};
-use self::fault::failure;
-use self::keyspace::{Counts, Doing, Person};
-use self::server::Server;
-use crate::templates::{Guard, Template, fill};
+use self::copies::{KeyRemnants, ErasureCheckpoint, assess_remnants};
+use self::fault::classify_error;
+use self::keyspace::{KeyCounts, KeyOperation, SubjectKeys};
+use self::server::ServerInfo;
+use crate::templates::{IdentifierGuard, Template, expand_templates};
 use domicile_erasure::connector::{
     SubjectResults, Connector, ConnectorLimits, Presence, Residue, Subject, merge_results, declared_residue, residue_or_default,
 };
@@ -38,22 +38,22 @@ use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::Target;
 
 /// The evidence key that holds the server's `run_id`.
-const SERVER: &str = "server";
+const RUN_ID_KEY: &str = "server";
 /// Replicas report their offset once per second, or on demand during `WAIT`.
-const ASK_REPLICAS: Duration = Duration::from_millis(100);
+const REPLICA_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The connector for one Redis or Valkey server.
 pub struct Redis {
     /// The directory that holds `url` and optionally `ca.crt`.
     credentials: PathBuf,
     templates: Vec<Template>,
-    guard: Guard,
+    guard: IdentifierGuard,
     residue: Option<Residue>,
     limits: ConnectorLimits,
-    eraser: Mutex<Option<Connection>>,
-    prober: Mutex<Option<Connection>>,
+    erase_connection: Mutex<Option<Connection>>,
+    probe_connection: Mutex<Option<Connection>>,
     /// When `BGSAVE` was last requested.
-    snapshot_asked: Mutex<Option<Instant>>,
+    snapshot_requested_at: Mutex<Option<Instant>>,
 }
 
 impl Redis {
@@ -70,41 +70,41 @@ impl Redis {
             .collect::<anyhow::Result<Vec<_>>>()?;
         Ok(Self {
             credentials: credentials.join(&target.name),
-            guard: Guard::of(&templates),
+            guard: IdentifierGuard::from_templates(&templates),
             templates,
             residue: declared_residue(target),
             limits,
-            eraser: Mutex::new(None),
-            prober: Mutex::new(None),
-            snapshot_asked: Mutex::new(None),
+            erase_connection: Mutex::new(None),
+            probe_connection: Mutex::new(None),
+            snapshot_requested_at: Mutex::new(None),
         })
     }
 
     /// Expands the templates for the data subjects with usable identifiers. Also returns one
     /// optional failure per input subject.
-    fn people(&self, subjects: &[Subject<'_>]) -> (Vec<Person>, Vec<Option<TargetError>>) {
-        let mut people = Vec::with_capacity(subjects.len());
+    fn prepare_batch(&self, subjects: &[Subject<'_>]) -> (Vec<SubjectKeys>, Vec<Option<TargetError>>) {
+        let mut batch = Vec::with_capacity(subjects.len());
         let mut failures = Vec::with_capacity(subjects.len());
-        for (place, subject) in subjects.iter().enumerate() {
-            match fill(&self.templates, &self.guard, subject.identifiers) {
+        for (position, subject) in subjects.iter().enumerate() {
+            match expand_templates(&self.templates, &self.guard, subject.identifiers) {
                 Ok(patterns) => {
-                    people.push(Person { place, patterns });
+                    batch.push(SubjectKeys { position, patterns });
                     failures.push(None);
                 }
                 Err(failure) => failures.push(Some(failure)),
             }
         }
-        (people, failures)
+        (batch, failures)
     }
 
-    async fn erase_all(&self, subjects: &[Subject<'_>]) -> Result<SubjectResults<Evidence>, TargetError> {
-        let (people, failures) = self.people(subjects);
-        let mut slot = self.eraser.lock().await;
-        let (mut connection, _) = self.server(&mut slot).await?;
-        let erased = self.erase_keys(&mut connection, &people).await;
+    async fn erase_batch(&self, subjects: &[Subject<'_>]) -> Result<SubjectResults<Evidence>, TargetError> {
+        let (batch, failures) = self.prepare_batch(subjects);
+        let mut slot = self.erase_connection.lock().await;
+        let (mut connection, _) = self.take_connection(&mut slot).await?;
+        let erased = self.erase_keys(&mut connection, &batch).await;
         // Some keys may have been deleted before the failure.
-        let (counts, server, followers) = erased.map_err(|failure| {
-            if people.is_empty() {
+        let (counts, server, caught_up) = erased.map_err(|failure| {
+            if batch.is_empty() {
                 failure
             } else {
                 failure.mark_maybe_applied()
@@ -112,7 +112,7 @@ impl Redis {
         })?;
         *slot = Some(connection);
         let evidence = counts.into_iter();
-        let evidence = evidence.map(|n| n.map(|n| self.evidence(&n, &server, followers)));
+        let evidence = evidence.map(|n| n.map(|n| self.evidence(&n, &server, caught_up)));
         Ok(merge_results(failures, evidence))
     }
 
@@ -121,163 +121,163 @@ impl Redis {
     async fn erase_keys(
         &self,
         connection: &mut Connection,
-        people: &[Person],
-    ) -> Result<(Counts, Server, usize), TargetError> {
+        batch: &[SubjectKeys],
+    ) -> Result<(KeyCounts, ServerInfo, usize), TargetError> {
         let counts = self
-            .go(&mut connection.multiplexed, people, Doing::Erasing)
+            .process_keys(&mut connection.multiplexed, batch, KeyOperation::Delete)
             .await?;
-        let again = "run INFO after the erasure";
-        let server = connection.about().await.map_err(|e| failure(&e, again))??;
-        let followers = if people.is_empty() {
+        let operation = "run INFO after the erasure";
+        let server = connection.server_info().await.map_err(|e| classify_error(&e, operation))??;
+        let caught_up = if batch.is_empty() {
             0
         } else {
-            self.await_replicas(connection, &server).await?
+            self.wait_for_replicas(connection, &server).await?
         };
-        Ok((counts, server, followers))
+        Ok((counts, server, caught_up))
     }
 
     /// Waits until the replicas reach the replication offset in `server`. Returns how many did
     /// before the timeout.
-    async fn await_replicas(
+    async fn wait_for_replicas(
         &self,
         connection: &mut Connection,
-        server: &Server,
+        server: &ServerInfo,
     ) -> Result<usize, TargetError> {
-        let all = server.replicas.len();
-        let (begun, doing) = (Instant::now(), "wait for replicas");
-        let limit = self.limits.replication.min(self.limits.response / 2);
-        let mut followers = server.followers(server.written);
-        if followers < all {
+        let replica_count = server.replica_offsets.len();
+        let (started_at, operation) = (Instant::now(), "wait for replicas");
+        let timeout = self.limits.replication.min(self.limits.response / 2);
+        let mut caught_up = server.replicas_at_offset(server.repl_offset);
+        if caught_up < replica_count {
             // WAIT makes the replicas report their offsets at once, but only if this connection has
             // written something. Its result is ignored, because it counts every replica as caught
             // up if another connection deleted the keys.
             let mut wait = redis::cmd("WAIT");
-            wait.arg(all)
-                .arg(u64::try_from(limit.as_millis()).unwrap_or(u64::MAX).max(1));
-            let answer: RedisResult<usize> = wait.query_async(&mut connection.multiplexed).await;
-            answer.map_err(|e| failure(&e, doing))?;
+            wait.arg(replica_count)
+                .arg(u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX).max(1));
+            let reply: RedisResult<usize> = wait.query_async(&mut connection.multiplexed).await;
+            reply.map_err(|e| classify_error(&e, operation))?;
         }
-        while followers < all {
-            let now = connection.about().await.map_err(|e| failure(&e, doing))??;
-            followers = now.followers(server.written);
-            if begun.elapsed() >= limit {
+        while caught_up < replica_count {
+            let current = connection.server_info().await.map_err(|e| classify_error(&e, operation))??;
+            caught_up = current.replicas_at_offset(server.repl_offset);
+            if started_at.elapsed() >= timeout {
                 break;
             }
-            if followers < all {
-                tokio::time::sleep(ASK_REPLICAS).await;
+            if caught_up < replica_count {
+                tokio::time::sleep(REPLICA_POLL_INTERVAL).await;
             }
         }
-        Ok(followers)
+        Ok(caught_up)
     }
 
-    fn evidence(&self, counts: &[u64], server: &Server, followers: usize) -> Evidence {
+    fn evidence(&self, counts: &[u64], server: &ServerInfo, caught_up: usize) -> Evidence {
         let keys: Map<_, _> = self
             .templates
             .iter()
             .zip(counts)
             .map(|(template, count)| (template.text.clone(), json!(count)))
             .collect();
-        let mut evidence = Mark::of(server).evidence();
+        let mut evidence = ErasureCheckpoint::from_server_info(server).to_evidence();
         evidence.insert("keys".into(), keys.into());
         let found = counts.iter().any(|n| *n > 0);
         evidence.insert(Evidence::FOUND.into(), json!(found));
-        evidence.insert("replicasAcknowledged".into(), json!(followers));
+        evidence.insert("replicasAcknowledged".into(), json!(caught_up));
         Evidence(evidence)
     }
 
-    async fn probe_all(
+    async fn probe_batch(
         &self,
         subjects: &[Subject<'_>],
         erased: &[Evidence],
     ) -> Result<SubjectResults<Presence>, TargetError> {
-        let (people, failures) = self.people(subjects);
-        let mut slot = self.prober.lock().await;
-        let (mut connection, server) = self.server(&mut slot).await?;
-        let synced = server.log.on && connection.syncs_always().await;
+        let (batch, failures) = self.prepare_batch(subjects);
+        let mut slot = self.probe_connection.lock().await;
+        let (mut connection, server) = self.take_connection(&mut slot).await?;
+        let fsync_always = server.aof.enabled && connection.fsyncs_always().await;
         let counts = self
-            .go(&mut connection.multiplexed, &people, Doing::Reading)
+            .process_keys(&mut connection.multiplexed, &batch, KeyOperation::Count)
             .await?;
-        let mut overdue = false;
-        let presences = people.iter().zip(counts).map(|(person, counts)| {
+        let mut any_overdue = false;
+        let presences = batch.iter().zip(counts).map(|(member, counts)| {
             if counts?.iter().any(|n| *n > 0) {
                 return Ok(Presence::Present);
             }
-            let (presence, late) = self.absent(&server, erased.get(person.place), synced)?;
-            overdue |= late;
+            let (presence, snapshot_overdue) = self.absent_presence(&server, erased.get(member.position), fsync_always)?;
+            any_overdue |= snapshot_overdue;
             Ok(presence)
         });
-        let seen = merge_results(failures, presences);
-        if overdue {
-            self.ask_for_snapshot(&mut connection).await;
+        let results = merge_results(failures, presences);
+        if any_overdue {
+            self.request_snapshot(&mut connection).await;
         }
         *slot = Some(connection);
-        Ok(seen)
+        Ok(results)
     }
 
     /// Returns the probe result for a data subject without keys in memory, and whether the snapshot
     /// that would remove the keys from disk is overdue.
-    fn absent(
+    fn absent_presence(
         &self,
-        server: &Server,
+        server: &ServerInfo,
         erased: Option<&Evidence>,
-        synced: bool,
+        fsync_always: bool,
     ) -> Result<(Presence, bool), TargetError> {
-        let again = |words: &str| {
-            let words =
-                format!("failed to verify the erasure: {words}; the erasure must be repeated");
-            Err(TargetError::new(FailureReason::Protocol, words))
+        let repeat_erasure = |cause: &str| {
+            let cause =
+                format!("failed to verify the erasure: {cause}; the erasure must be repeated");
+            Err(TargetError::new(FailureReason::Protocol, cause))
         };
-        let process = erased.and_then(|e| e.0.get(SERVER)?.as_str());
-        if process.is_some_and(|run_id| run_id != server.run_id) {
+        let erased_run_id = erased.and_then(|e| e.0.get(RUN_ID_KEY)?.as_str());
+        if erased_run_id.is_some_and(|run_id| run_id != server.run_id) {
             // The server may have loaded an older snapshot, or be a replica that was promoted
             // without the latest commands. Keys that are missing here may still reappear from the
             // server on which they were erased.
-            return again("the Redis server has restarted or failed over since the erasure");
+            return repeat_erasure("the Redis server has restarted or failed over since the erasure");
         }
-        let mark = erased.and_then(Mark::read);
-        let left = left(server, mark.as_ref(), synced);
-        let mut said = Map::new();
-        said.insert("readFrom".into(), json!("primary"));
-        said.insert("readAt".into(), json!(server.at));
-        if let Some(mark) = &mark {
-            said.insert("disk".into(), json!(copies::disk(server, mark)));
-            let behind = copies::behind(server, mark);
-            if behind > 0 || !server.replicas.is_empty() {
-                let followers = server.followers(mark.counted.written);
-                let replicas = json!({"haveIt": followers, "awayOrBehind": behind});
-                said.insert("replicas".into(), replicas);
+        let checkpoint = erased.and_then(ErasureCheckpoint::from_evidence);
+        let remnants = assess_remnants(server, checkpoint.as_ref(), fsync_always);
+        let mut details = Map::new();
+        details.insert("readFrom".into(), json!("primary"));
+        details.insert("readAt".into(), json!(server.time));
+        if let Some(checkpoint) = &checkpoint {
+            details.insert("disk".into(), json!(copies::describe_disk_state(server, checkpoint)));
+            let lagging = copies::lagging_replica_count(server, checkpoint);
+            if lagging > 0 || !server.replica_offsets.is_empty() {
+                let caught_up = server.replicas_at_offset(checkpoint.counted.written);
+                let replicas = json!({"haveIt": caught_up, "awayOrBehind": lagging});
+                details.insert("replicas".into(), replicas);
             }
         }
-        let bounded = match left {
-            Left::Unknown => {
-                return again(
+        let bounded = match remnants {
+            KeyRemnants::Unknown => {
+                return repeat_erasure(
                     "the Redis server's persistence files or replicas may predate the erasure",
                 );
             }
-            Left::Returning { again, overdue } => {
-                let evidence = Evidence(said);
-                return Ok((Presence::NotDurable { evidence, retry_after: again }, overdue));
+            KeyRemnants::MayReappear { recheck_after: repeat_erasure, snapshot_overdue } => {
+                let evidence = Evidence(details);
+                return Ok((Presence::NotDurable { evidence, retry_after: repeat_erasure }, snapshot_overdue));
             }
-            Left::Nothing => None,
-            Left::Files => Some(residue_or_default(self.residue, &mut said).expires_at(server.at)),
+            KeyRemnants::Nothing => None,
+            KeyRemnants::Files => Some(residue_or_default(self.residue, &mut details).expires_at(server.time)),
         };
-        let evidence = Evidence(said);
+        let evidence = Evidence(details);
         Ok((Presence::Absent { evidence, residue_until: bounded }, false))
     }
 
     /// Requests an overdue snapshot with `BGSAVE`. Requests are rate limited because they fork the
     /// server, and are sent only as a dedicated ACL user. The next probe shows whether the snapshot
     /// was written.
-    async fn ask_for_snapshot(&self, connection: &mut Connection) {
-        let mut asked = self.snapshot_asked.lock().await;
-        if connection.chosen_user && asked.is_none_or(|asked| asked.elapsed() >= copies::LONG) {
-            *asked = Some(Instant::now());
+    async fn request_snapshot(&self, connection: &mut Connection) {
+        let mut requested_at = self.snapshot_requested_at.lock().await;
+        if connection.has_acl_user && requested_at.is_none_or(|requested_at| requested_at.elapsed() >= copies::MAX_RECHECK_DELAY) {
+            *requested_at = Some(Instant::now());
             let mut save = redis::cmd("BGSAVE");
             save.arg("SCHEDULE");
-            let answer: RedisResult<redis::Value> =
+            let reply: RedisResult<redis::Value> =
                 save.query_async(&mut connection.multiplexed).await;
             debug!(
-                done = answer.is_ok(),
+                done = reply.is_ok(),
                 "requested an RDB snapshot from Redis"
             );
         }
@@ -289,7 +289,7 @@ impl Connector for Redis {
         &'a self,
         subjects: &'a [Subject<'a>],
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-        self.erase_all(subjects).boxed()
+        self.erase_batch(subjects).boxed()
     }
 
     fn probe<'a>(
@@ -297,7 +297,7 @@ impl Connector for Redis {
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
     ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
-        self.probe_all(subjects, erased).boxed()
+        self.probe_batch(subjects, erased).boxed()
     }
 
     fn export<'a>(
@@ -305,11 +305,11 @@ impl Connector for Redis {
         subject: Subject<'a>,
         to: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
-        self.export_all(subject, to).boxed()
+        self.export_subject(subject, to).boxed()
     }
 
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
-        self.look_at_rules().boxed()
+        self.check_target().boxed()
     }
 
     fn residue(&self) -> Option<Residue> {

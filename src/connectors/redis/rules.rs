@@ -7,16 +7,16 @@ use redis::{ErrorKind, RedisResult, ServerErrorKind, Value};
 
 use super::Redis;
 use super::connection::Connection;
-use super::copies::LONG;
-use super::fault::failure;
-use super::server::Server;
+use super::copies::MAX_RECHECK_DELAY;
+use super::fault::classify_error;
+use super::server::ServerInfo;
 use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
 use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::{Finding, Severity};
 
 /// The commands that access requests need to read each value type, with the arguments that follow
 /// the key.
-const READING: [(&str, &[&str]); 7] = [
+const EXPORT_COMMANDS: [(&str, &[&str]); 7] = [
     ("TYPE", &[]),
     ("GETRANGE", &["0", "0"]),
     ("HSCAN", &["0"]),
@@ -28,104 +28,104 @@ const READING: [(&str, &[&str]); 7] = [
 
 impl Redis {
     /// Runs all checks on a dedicated connection, because a long scan blocks the shared ones.
-    pub(super) async fn look_at_rules(&self) -> Result<Vec<Finding>, TargetError> {
+    pub(super) async fn check_target(&self) -> Result<Vec<Finding>, TargetError> {
         let mut connection = self.connect().await?;
-        let server = connection.about().await;
-        let server = server.map_err(|e| failure(&e, "run INFO"))??;
-        let mut findings = self.look_at_rights(&mut connection, &server).await?;
-        findings.extend(self.look_at_reading(&mut connection).await?);
-        findings.extend(look_at_copies(&server, self.residue.is_some()));
-        let along = self
+        let server = connection.server_info().await;
+        let server = server.map_err(|e| classify_error(&e, "run INFO"))??;
+        let mut findings = self.check_erase_permissions(&mut connection, &server).await?;
+        findings.extend(self.check_export_permissions(&mut connection).await?);
+        findings.extend(check_persistence(&server, self.residue.is_some()));
+        let warnings = self
             .templates
             .iter()
-            .flat_map(|t| t.takes_along("key", false));
-        findings.extend(along.map(|words| Finding::new(Severity::Advice, words)));
+            .flat_map(|t| t.overmatch_warnings("key", false));
+        findings.extend(warnings.map(|message| Finding::new(Severity::Advice, message)));
         Ok(findings)
     }
 
     /// Tries each command that an erasure needs, on keys with a random identifier.
-    async fn look_at_rights(
+    async fn check_erase_permissions(
         &self,
         connection: &mut Connection,
-        server: &Server,
+        server: &ServerInfo,
     ) -> Result<Vec<Finding>, TargetError> {
-        let nobody = rand::random::<u128>().to_string();
+        let random_id = rand::random::<u128>().to_string();
         let mut pipeline = redis::pipe();
         pipeline.ignore_errors();
-        let mut asked = Vec::new();
+        let mut attempts = Vec::new();
         for template in &self.templates {
-            let key = template.example(&nobody);
+            let key = template.example_key(&random_id);
             for command in ["UNLINK", "EXISTS"] {
                 pipeline.cmd(command).arg(&key);
-                asked.push((command, format!("on keys that match {}", template.text)));
+                attempts.push((command, format!("on keys that match {}", template.text)));
             }
         }
-        if let Some(open) = self.templates.iter().find(|t| t.is_open()) {
+        if let Some(wildcard_template) = self.templates.iter().find(|t| t.has_wildcard()) {
             pipeline.cmd("SCAN").arg(0).arg("COUNT").arg(1);
-            asked.push((
+            attempts.push((
                 "SCAN",
-                format!("(needed to find keys that match {})", open.text),
+                format!("(needed to find keys that match {})", wildcard_template.text),
             ));
         }
-        if !server.replicas.is_empty() {
+        if !server.replica_offsets.is_empty() {
             pipeline.cmd("WAIT").arg(0).arg(1);
-            asked.push((
+            attempts.push((
                 "WAIT",
                 "(needed to confirm erasures on replicas)".to_owned(),
             ));
         }
-        let answers: RedisResult<Vec<RedisResult<Value>>> =
+        let replies: RedisResult<Vec<RedisResult<Value>>> =
             pipeline.query_async(&mut connection.multiplexed).await;
-        let doing = "check the user's ACL permissions";
-        let answers = answers.map_err(|e| failure(&e, doing))?;
+        let operation = "check the user's ACL permissions";
+        let replies = replies.map_err(|e| classify_error(&e, operation))?;
         let mut findings: Vec<Finding> = Vec::new();
-        for ((command, which), answer) in asked.iter().zip(answers) {
-            let Err(error) = answer else { continue };
-            let refused = error.kind() == ErrorKind::Server(ServerErrorKind::NoPerm);
-            let detail = if refused {
+        for ((command, context), reply) in attempts.iter().zip(replies) {
+            let Err(error) = reply else { continue };
+            let denied = error.kind() == ErrorKind::Server(ServerErrorKind::NoPerm);
+            let detail = if denied {
                 format!(
-                    "the Redis ACL does not allow the user to run {command} {which}; grant the user this command and the target's key \
+                    "the Redis ACL does not allow the user to run {command} {context}; grant the user this command and the target's key \
                      patterns"
                 )
             } else {
-                failure(&error, doing).detail
+                classify_error(&error, operation).detail
             };
-            let found = Finding::new(Severity::Blocking, detail);
-            if !findings.contains(&found) {
-                findings.push(found);
+            let finding = Finding::new(Severity::Blocking, detail);
+            if !findings.contains(&finding) {
+                findings.push(finding);
             }
         }
         Ok(findings)
     }
 
     /// Tries the commands that only access requests need, on a key with a random identifier.
-    async fn look_at_reading(
+    async fn check_export_permissions(
         &self,
         connection: &mut Connection,
     ) -> Result<Option<Finding>, TargetError> {
         let Some(template) = self.templates.first() else {
             return Ok(None);
         };
-        let key = template.example(&rand::random::<u128>().to_string());
+        let key = template.example_key(&rand::random::<u128>().to_string());
         let mut pipeline = redis::pipe();
         pipeline.ignore_errors();
-        for (command, more) in READING {
-            pipeline.cmd(command).arg(&key).arg(more);
+        for (command, args) in EXPORT_COMMANDS {
+            pipeline.cmd(command).arg(&key).arg(args);
         }
-        let answers: RedisResult<Vec<RedisResult<Value>>> =
+        let replies: RedisResult<Vec<RedisResult<Value>>> =
             pipeline.query_async(&mut connection.multiplexed).await;
-        let answers = answers.map_err(|e| failure(&e, "check the user's ACL permissions"))?;
-        let refused = READING.iter().zip(answers).filter(|(_, answer)| {
-            let kind = answer.as_ref().err().map(redis::RedisError::kind);
+        let replies = replies.map_err(|e| classify_error(&e, "check the user's ACL permissions"))?;
+        let denied = EXPORT_COMMANDS.iter().zip(replies).filter(|(_, reply)| {
+            let kind = reply.as_ref().err().map(redis::RedisError::kind);
             kind == Some(ErrorKind::Server(ServerErrorKind::NoPerm))
         });
-        let refused: Vec<&str> = refused.map(|((command, _), _)| *command).collect();
-        Ok((!refused.is_empty()).then(|| {
+        let denied: Vec<&str> = denied.map(|((command, _), _)| *command).collect();
+        Ok((!denied.is_empty()).then(|| {
             Finding::new(
                 Severity::Advice,
                 format!(
                     "access requests will fail because the Redis ACL does not allow the user to run {}; grant the user these commands",
-                    refused.join(", ")
+                    denied.join(", ")
                 ),
             )
         }))
@@ -134,32 +134,32 @@ impl Redis {
 
 /// Reports persistence and replication states that retain erased keys. `has_residue_days` is
 /// whether the target sets `residueDays`.
-fn look_at_copies(server: &Server, said: bool) -> Vec<Finding> {
+fn check_persistence(server: &ServerInfo, has_residue_days: bool) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let (snapshot, log) = (&server.snapshot, &server.log);
-    let mut fails = |words: &str| findings.push(Finding::new(Severity::Blocking, words));
-    if log.on {
-        if log.unwritten {
-            fails(
+    let (snapshot, aof) = (&server.snapshot, &server.aof);
+    let mut report_failure = |message: &str| findings.push(Finding::new(Severity::Blocking, message));
+    if aof.enabled {
+        if aof.last_write_failed {
+            report_failure(
                 "Redis cannot write its append-only file, so a restart would restore erased keys; check the Redis logs",
             );
         }
-    } else if snapshot.there && snapshot.outdated && !snapshot.guessed {
-        let age = server.at.as_second().saturating_sub(snapshot.done);
-        if snapshot.failed {
-            fails(
+    } else if snapshot.may_exist && snapshot.outdated && !snapshot.assumed {
+        let age = server.time.as_second().saturating_sub(snapshot.last_save_time);
+        if snapshot.last_save_failed {
+            report_failure(
                 "the last Redis RDB snapshot failed, so a restart would restore the keys erased since the previous one. Requests stay \
                  open until a snapshot succeeds; check the Redis logs",
             );
-        } else if u64::try_from(age).is_ok_and(|age| age > 2 * LONG.as_secs()) {
-            fails(
+        } else if u64::try_from(age).is_ok_and(|age| age > 2 * MAX_RECHECK_DELAY.as_secs()) {
+            report_failure(
                 "the latest Redis RDB snapshot is more than two hours old, so a restart would restore the keys erased since then. \
                  Requests stay open until the next snapshot. Configure hourly snapshots (save 3600 1), allow the target's ACL user to \
                  run BGSAVE, or run BGSAVE manually",
             );
         }
     }
-    if server.hides_copies && !said {
+    if server.is_managed && !has_residue_days {
         findings.push(Finding::new(
             Severity::Advice,
             format!(
@@ -170,7 +170,7 @@ fn look_at_copies(server: &Server, said: bool) -> Vec<Finding> {
         ));
         return findings;
     }
-    if !said && log.there {
+    if !has_residue_days && aof.exists {
         findings.push(Finding::new(
             Severity::Advice,
             format!(
@@ -180,7 +180,7 @@ fn look_at_copies(server: &Server, said: bool) -> Vec<Finding> {
             ),
         ));
     }
-    if !said && (server.replica_away || !server.replicas.is_empty()) {
+    if !has_residue_days && (server.replica_disconnected || !server.replica_offsets.is_empty()) {
         findings.push(Finding::new(
             Severity::Advice,
             format!(

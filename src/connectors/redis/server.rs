@@ -8,83 +8,83 @@ use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// The state of a Redis primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Server {
+pub struct ServerInfo {
     /// Identifies the server process. Another process may have started with older data.
     pub run_id: String,
     /// The server's clock.
-    pub at: Timestamp,
+    pub time: Timestamp,
     /// The replication offset, in bytes.
-    pub written: u64,
+    pub repl_offset: u64,
     /// The offset of each connected replica. `None` if it is not reported or the replica is still
     /// in its initial sync.
-    pub replicas: Vec<Option<u64>>,
+    pub replica_offsets: Vec<Option<u64>>,
     /// Whether a replica was connected within about the last hour, and none is now.
-    pub replica_away: bool,
-    pub snapshot: Snapshot,
-    pub log: Log,
+    pub replica_disconnected: bool,
+    pub snapshot: RdbStatus,
+    pub aof: AofStatus,
     /// Whether the endpoint is a managed service that has replicas and persistence files but does
     /// not report them.
-    pub hides_copies: bool,
+    pub is_managed: bool,
 }
 
 /// The state of the RDB snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Snapshot {
+pub struct RdbStatus {
     /// Whether a snapshot with keys may exist.
-    pub there: bool,
+    pub may_exist: bool,
     /// Whether the snapshot is only assumed to exist: the server has written none since it started
     /// and does not report whether it found one. This is the case before Redis 7.0, and with an
     /// append-only file.
-    pub guessed: bool,
-    pub running: bool,
-    pub failed: bool,
+    pub assumed: bool,
+    pub in_progress: bool,
+    pub last_save_failed: bool,
     /// Unix time, in seconds, at which the last snapshot finished.
-    pub done: i64,
+    pub last_save_time: i64,
     /// Number of snapshots started. Not reported before Redis 7.0.
-    pub begun: Option<u64>,
+    pub save_count: Option<u64>,
     /// Whether the snapshot may hold keys that were removed since, and that a restart would
     /// restore.
     pub outdated: bool,
     /// Whether the snapshot may hold keys that have expired since. A restart does not load them.
-    pub has_expired: bool,
+    pub has_expired_keys: bool,
 }
 
 /// The state of the append-only file (AOF).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Log {
+pub struct AofStatus {
     /// Whether the AOF is written, and loaded after a restart.
-    pub on: bool,
+    pub enabled: bool,
     /// Whether the file exists, even if the AOF has since been disabled.
-    pub there: bool,
-    pub running: bool,
-    pub failed: bool,
-    pub unwritten: bool,
+    pub exists: bool,
+    pub rewrite_in_progress: bool,
+    pub last_rewrite_failed: bool,
+    pub last_write_failed: bool,
     /// Number of rewrites started. Not reported before Redis 7.0.
-    pub begun: Option<u64>,
+    pub rewrite_count: Option<u64>,
 }
 
 /// Redis initializes the last save time at startup, so a save time this close to the start is not a
 /// real snapshot.
-const START: i64 = 2;
+const STARTUP_TOLERANCE_SECS: i64 = 2;
 
-impl Server {
+impl ServerInfo {
     /// Parses an `INFO` reply that was received at `now`. Fails if the server is a replica, runs in
     /// cluster mode, or does not report its role.
-    pub fn understand(info: &str, now: Timestamp) -> Result<Self, TargetError> {
+    pub fn parse(info: &str, now: Timestamp) -> Result<Self, TargetError> {
         let field = |name: &str| {
             info.lines()
                 .filter_map(|line| line.split_once(':'))
                 .find_map(|(key, value)| (key == name).then(|| value.trim()))
         };
         let number = |name: &str| field(name).and_then(|n| n.parse::<u64>().ok());
-        let is = |name: &str, value: &str| field(name) == Some(value);
+        let field_is = |name: &str, value: &str| field(name) == Some(value);
         let (Some(role), Some(run_id)) = (field("role"), field("run_id")) else {
             return Err(TargetError::new(
                 FailureReason::Protocol,
                 "cannot determine whether the Redis server is a primary: its INFO output has no role or run_id",
             ));
         };
-        if is("cluster_enabled", "1") {
+        if field_is("cluster_enabled", "1") {
             return Err(TargetError::new(
                 FailureReason::Refused,
                 "the Redis server runs in cluster mode, which is not supported; erase data subjects from it manually",
@@ -97,79 +97,79 @@ impl Server {
             ));
         }
         let micros = field("server_time_usec").and_then(|t| t.parse().ok());
-        let at = micros.and_then(|m| Timestamp::from_microsecond(m).ok());
-        let at = at.unwrap_or(now);
-        let mut replicas: Vec<Option<u64>> = info.lines().filter_map(replica).collect();
+        let time = micros.and_then(|m| Timestamp::from_microsecond(m).ok());
+        let time = time.unwrap_or(now);
+        let mut replicas: Vec<Option<u64>> = info.lines().filter_map(parse_replica_offset).collect();
         let connected = number("connected_slaves").and_then(|n| usize::try_from(n).ok());
         replicas.resize(replicas.len().max(connected.unwrap_or(0)), None);
-        let running = !is("rdb_bgsave_in_progress", "0");
-        let begun = number("rdb_saves");
-        let done = field("rdb_last_save_time").and_then(|t| t.parse().ok());
-        let done: i64 = done.unwrap_or(0);
-        let up = number("uptime_in_seconds").and_then(|s| i64::try_from(s).ok());
-        let started = at.as_second() - up.unwrap_or(0);
-        let written = running || begun.is_some_and(|n| n > 0) || done > started + START;
+        let in_progress = !field_is("rdb_bgsave_in_progress", "0");
+        let save_count = number("rdb_saves");
+        let last_save_time = field("rdb_last_save_time").and_then(|t| t.parse().ok());
+        let last_save_time: i64 = last_save_time.unwrap_or(0);
+        let uptime_secs = number("uptime_in_seconds").and_then(|s| i64::try_from(s).ok());
+        let started = time.as_second() - uptime_secs.unwrap_or(0);
+        let has_saved = in_progress || save_count.is_some_and(|n| n > 0) || last_save_time > started + STARTUP_TOLERANCE_SECS;
         // The number of keys that the server read from a snapshot at startup.
-        let read = ["rdb_last_load_keys_loaded", "rdb_last_load_keys_expired"].map(number);
-        let on = !is("aof_enabled", "0");
-        let rewritten = !is("aof_last_rewrite_time_sec", "-1");
+        let loaded_keys = ["rdb_last_load_keys_loaded", "rdb_last_load_keys_expired"].map(number);
+        let aof_enabled = !field_is("aof_enabled", "0");
+        let rewritten = !field_is("aof_last_rewrite_time_sec", "-1");
         // With an AOF, the server loads that file and reports nothing about a snapshot that an
         // earlier process may have left.
-        let logs = on || rewritten;
+        let has_aof = aof_enabled || rewritten;
         // Redis Software and Redis Cloud report an all-zero build ID and fewer fields.
         let build = field("redis_build_id").unwrap_or_default();
         let hosted = build.len() > 1 && build.bytes().all(|b| b == b'0');
-        let untold = read == [None, None] || logs && read == [Some(0), Some(0)];
+        let load_unreported = loaded_keys == [None, None] || has_aof && loaded_keys == [Some(0), Some(0)];
         Ok(Self {
             run_id: run_id.to_owned(),
-            at,
-            written: number("master_repl_offset").unwrap_or(u64::MAX),
-            replica_away: replicas.is_empty() && is("repl_backlog_active", "1"),
-            replicas,
-            snapshot: Snapshot {
+            time,
+            repl_offset: number("master_repl_offset").unwrap_or(u64::MAX),
+            replica_disconnected: replicas.is_empty() && field_is("repl_backlog_active", "1"),
+            replica_offsets: replicas,
+            snapshot: RdbStatus {
                 // If the server has neither written nor loaded a snapshot, any file on its disk
                 // holds no keys.
-                there: written || logs || read != [Some(0), Some(0)],
-                guessed: !written && untold,
-                running,
-                failed: !is("rdb_last_bgsave_status", "ok"),
-                done,
-                begun,
+                may_exist: has_saved || has_aof || loaded_keys != [Some(0), Some(0)],
+                assumed: !has_saved && load_unreported,
+                in_progress,
+                last_save_failed: !field_is("rdb_last_bgsave_status", "ok"),
+                last_save_time,
+                save_count,
                 // Evicted keys do not count as changes.
-                outdated: !is("rdb_changes_since_last_save", "0") || !is("evicted_keys", "0"),
-                has_expired: !is("expired_keys", "0") || !is("rdb_last_load_keys_expired", "0"),
+                outdated: !field_is("rdb_changes_since_last_save", "0") || !field_is("evicted_keys", "0"),
+                has_expired_keys: !field_is("expired_keys", "0") || !field_is("rdb_last_load_keys_expired", "0"),
             },
-            log: Log {
-                on,
-                there: logs,
-                running: !is("aof_rewrite_in_progress", "0"),
-                failed: !is("aof_last_bgrewrite_status", "ok"),
-                unwritten: !is("aof_last_write_status", "ok"),
-                begun: number("aof_rewrites"),
+            aof: AofStatus {
+                enabled: aof_enabled,
+                exists: has_aof,
+                rewrite_in_progress: !field_is("aof_rewrite_in_progress", "0"),
+                last_rewrite_failed: !field_is("aof_last_bgrewrite_status", "ok"),
+                last_write_failed: !field_is("aof_last_write_status", "ok"),
+                rewrite_count: number("aof_rewrites"),
             },
-            hides_copies: hosted || connected.is_none() || field("aof_enabled").is_none(),
+            is_managed: hosted || connected.is_none() || field("aof_enabled").is_none(),
         })
     }
 
     /// Returns the number of replicas that have reached `offset`.
     #[must_use]
-    pub fn followers(&self, written: u64) -> usize {
-        let have = |at: &&Option<u64>| at.is_some_and(|at| at >= written);
-        self.replicas.iter().filter(have).count()
+    pub fn replicas_at_offset(&self, offset: u64) -> usize {
+        let has_reached = |replica_offset: &&Option<u64>| replica_offset.is_some_and(|replica_offset| replica_offset >= offset);
+        self.replica_offsets.iter().filter(has_reached).count()
     }
 }
 
 /// Parses a replica line, such as
 /// `slave0:ip=…,port=…,state=online,offset=12,lag=0`. Returns `None` for other lines, and `Some(None)`
 /// if the replica is not online or has no offset.
-fn replica(line: &str) -> Option<Option<u64>> {
-    let (name, of) = line.split_once(':')?;
+fn parse_replica_offset(line: &str) -> Option<Option<u64>> {
+    let (name, attributes) = line.split_once(':')?;
     let number = name.strip_prefix("slave")?;
     if number.is_empty() || !number.bytes().all(|b| b.is_ascii_digit()) {
         return None;
     }
     let part = |name: &str| {
-        let mut parts = of.trim().split(',').filter_map(|part| part.split_once('='));
+        let mut parts = attributes.trim().split(',').filter_map(|part| part.split_once('='));
         parts.find_map(|(key, value)| (key == name).then_some(value))
     };
     let offset = part("offset").and_then(|n| n.parse().ok());

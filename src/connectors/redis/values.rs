@@ -8,12 +8,12 @@ use serde_json::{Value, json};
 use domicile_erasure::plain::{CHUNK_SIZE, encode_pairs, parse_json_lossless, text_or_bytes};
 
 /// Page sizes are numbers of elements.
-const FIRST: usize = 10;
-const MOST: usize = 1000;
+const INITIAL_PAGE_SIZE: usize = 10;
+const MAX_PAGE_SIZE: usize = 1000;
 
 /// The Redis types that hold several elements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Collection {
+pub enum CollectionType {
     Hash,
     List,
     Set,
@@ -27,24 +27,24 @@ pub type Element = Vec<Vec<u8>>;
 
 /// The start and size of the next page of a collection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NextPart {
-    at: String,
+pub struct PagePosition {
+    start: String,
     count: usize,
 }
 
-impl Default for NextPart {
+impl Default for PagePosition {
     fn default() -> Self {
         Self {
-            at: "0".to_owned(),
-            count: FIRST,
+            start: "0".to_owned(),
+            count: INITIAL_PAGE_SIZE,
         }
     }
 }
 
-impl Collection {
+impl CollectionType {
     /// Parses the reply to `TYPE`.
     #[must_use]
-    pub fn of(name: &str) -> Option<Self> {
+    pub fn from_type_name(name: &str) -> Option<Self> {
         Some(match name {
             "hash" => Self::Hash,
             "list" => Self::List,
@@ -57,7 +57,7 @@ impl Collection {
 
     /// Returns the command that reads the page at `position`.
     #[must_use]
-    pub fn read(self, key: &[u8], from: &NextPart) -> Cmd {
+    pub fn read_command(self, key: &[u8], position: &PagePosition) -> Cmd {
         let mut command = redis::cmd(match self {
             Self::Hash => "HSCAN",
             Self::List => "LRANGE",
@@ -65,21 +65,21 @@ impl Collection {
             Self::SortedSet => "ZSCAN",
             Self::Stream => "XRANGE",
         });
-        command.arg(key).arg(&from.at);
+        command.arg(key).arg(&position.start);
         match self {
             Self::List => {
-                let first: usize = from.at.parse().unwrap_or(0);
-                command.arg(first + from.count - 1)
+                let first: usize = position.start.parse().unwrap_or(0);
+                command.arg(first + position.count - 1)
             }
-            Self::Stream => command.arg("+").arg("COUNT").arg(from.count),
-            Self::Hash | Self::Set | Self::SortedSet => command.arg("COUNT").arg(from.count),
+            Self::Stream => command.arg("+").arg("COUNT").arg(position.count),
+            Self::Hash | Self::Set | Self::SortedSet => command.arg("COUNT").arg(position.count),
         };
         command
     }
 
     /// Returns how many strings of a reply form one element.
     #[must_use]
-    pub fn width(self) -> usize {
+    pub fn strings_per_element(self) -> usize {
         match self {
             Self::Hash | Self::SortedSet => 2,
             Self::List | Self::Set | Self::Stream => 1,
@@ -89,49 +89,49 @@ impl Collection {
     /// Returns the position of the page after `elements`, or `None` at the end. `cursor` is the
     /// server's cursor for the types that have one.
     #[must_use]
-    pub fn next(
+    pub fn next_position(
         self,
-        from: &NextPart,
+        position: &PagePosition,
         elements: &[Element],
         cursor: Option<u64>,
-    ) -> Option<NextPart> {
-        let at = match (self, cursor) {
+    ) -> Option<PagePosition> {
+        let start = match (self, cursor) {
             (_, Some(0)) => return None,
             (_, Some(cursor)) => cursor.to_string(),
             _ if elements.is_empty() => return None,
             (Self::Stream, None) => {
                 let last = elements.last()?.first()?;
-                after(std::str::from_utf8(last).ok()?)?
+                next_stream_id(std::str::from_utf8(last).ok()?)?
             }
-            (_, None) => (from.at.parse::<usize>().ok()? + elements.len()).to_string(),
+            (_, None) => (position.start.parse::<usize>().ok()? + elements.len()).to_string(),
         };
         // Size the next page to fill one chunk, assuming elements of similar size.
-        let count = from.count * CHUNK_SIZE / size(elements).max(1);
-        Some(NextPart {
-            at,
-            count: count.clamp(1, MOST),
+        let count = position.count * CHUNK_SIZE / total_bytes(elements).max(1);
+        Some(PagePosition {
+            start,
+            count: count.clamp(1, MAX_PAGE_SIZE),
         })
     }
 
     /// Converts a page to the JSON value of an export record.
     #[must_use]
-    pub fn value(self, elements: &[Element]) -> Value {
-        let at = |element: &Element, n: usize| element.get(n).cloned().unwrap_or_default();
+    pub fn to_json(self, elements: &[Element]) -> Value {
+        let string_at = |element: &Element, n: usize| element.get(n).cloned().unwrap_or_default();
         match self {
-            Self::Hash => fields(&elements.concat()),
-            Self::List | Self::Set => elements.iter().map(|e| text_or_bytes(&at(e, 0))).collect(),
+            Self::Hash => fields_to_json(&elements.concat()),
+            Self::List | Self::Set => elements.iter().map(|e| text_or_bytes(&string_at(e, 0))).collect(),
             Self::SortedSet => {
                 let pairs = elements.iter().map(|e| {
-                    let score = text_or_bytes(&at(e, 1));
+                    let score = text_or_bytes(&string_at(e, 1));
                     let number = score.as_str().and_then(parse_json_lossless);
-                    json!({"member": text_or_bytes(&at(e, 0)), "score": number.unwrap_or(score)})
+                    json!({"member": text_or_bytes(&string_at(e, 0)), "score": number.unwrap_or(score)})
                 });
                 pairs.collect()
             }
             Self::Stream => {
                 let entries = elements.iter().map(|e| {
-                    let of = e.get(1..).unwrap_or_default();
-                    json!({"id": text_or_bytes(&at(e, 0)), "fields": fields(of)})
+                    let fields = e.get(1..).unwrap_or_default();
+                    json!({"id": text_or_bytes(&string_at(e, 0)), "fields": fields_to_json(fields)})
                 });
                 entries.collect()
             }
@@ -141,12 +141,12 @@ impl Collection {
 
 /// Returns the total size of the elements in bytes.
 #[must_use]
-pub fn size(elements: &[Element]) -> usize {
+pub fn total_bytes(elements: &[Element]) -> usize {
     elements.iter().flatten().map(Vec::len).sum()
 }
 
-fn fields(of: &[Vec<u8>]) -> Value {
-    let pairs = of.chunks_exact(2).filter_map(|pair| match pair {
+fn fields_to_json(strings: &[Vec<u8>]) -> Value {
+    let pairs = strings.chunks_exact(2).filter_map(|pair| match pair {
         [name, value] => Some((name.as_slice(), value.as_slice())),
         _ => None,
     });
@@ -154,10 +154,10 @@ fn fields(of: &[Vec<u8>]) -> Value {
 }
 
 /// Returns the smallest stream ID that is greater than `entry_id`.
-fn after(entry: &str) -> Option<String> {
-    let (time, number) = entry.split_once('-')?;
-    let (time, number): (u64, u64) = (time.parse().ok()?, number.parse().ok()?);
-    Some(match number.checked_add(1) {
+fn next_stream_id(entry_id: &str) -> Option<String> {
+    let (time, sequence) = entry_id.split_once('-')?;
+    let (time, sequence): (u64, u64) = (time.parse().ok()?, sequence.parse().ok()?);
+    Some(match sequence.checked_add(1) {
         Some(next) => format!("{time}-{next}"),
         None => format!("{}-0", time.checked_add(1)?),
     })
@@ -172,44 +172,44 @@ mod tests {
     }
 
     #[test]
-    fn a_part_begins_behind_the_last() {
-        let from = NextPart::default();
-        let at = |collection: Collection, elements: &[Element], cursor| {
-            collection.next(&from, elements, cursor).map(|p| p.at)
+    fn next_page_starts_after_last_element() {
+        let position = PagePosition::default();
+        let next_start = |collection: CollectionType, elements: &[Element], cursor| {
+            collection.next_position(&position, elements, cursor).map(|p| p.start)
         };
         let two = [element(&["1-1"]), element(&["5-7", "a", "b"])];
-        assert_eq!(at(Collection::Stream, &two, None).unwrap(), "5-8");
-        assert_eq!(at(Collection::List, &two, None).unwrap(), "2");
-        assert_eq!(at(Collection::Set, &[], Some(12)).unwrap(), "12");
-        assert_eq!(at(Collection::Set, &two, Some(0)), None);
-        assert_eq!(at(Collection::List, &[], None), None);
-        assert_eq!(after("7-18446744073709551615").unwrap(), "8-0");
+        assert_eq!(next_start(CollectionType::Stream, &two, None).unwrap(), "5-8");
+        assert_eq!(next_start(CollectionType::List, &two, None).unwrap(), "2");
+        assert_eq!(next_start(CollectionType::Set, &[], Some(12)).unwrap(), "12");
+        assert_eq!(next_start(CollectionType::Set, &two, Some(0)), None);
+        assert_eq!(next_start(CollectionType::List, &[], None), None);
+        assert_eq!(next_stream_id("7-18446744073709551615").unwrap(), "8-0");
     }
 
     #[test]
-    fn large_elements_come_one_by_one() {
-        let first = NextPart::default();
-        let large = vec![vec![vec![0; CHUNK_SIZE]]; FIRST];
-        let next = Collection::Set.next(&first, &large, Some(1)).unwrap();
+    fn page_size_adapts_to_element_size() {
+        let first = PagePosition::default();
+        let large = vec![vec![vec![0; CHUNK_SIZE]]; INITIAL_PAGE_SIZE];
+        let next = CollectionType::Set.next_position(&first, &large, Some(1)).unwrap();
         assert_eq!(next.count, 1);
-        let next = Collection::Set.next(&next, &[element(&["a"])], Some(2));
-        assert_eq!(next.unwrap().count, MOST);
+        let next = CollectionType::Set.next_position(&next, &[element(&["a"])], Some(2));
+        assert_eq!(next.unwrap().count, MAX_PAGE_SIZE);
     }
 
     #[test]
-    fn a_part_is_readable() {
+    fn converts_pages_to_json() {
         let pairs = [element(&["a", "1.50"]), element(&["b", "inf"])];
         assert_eq!(
-            Collection::Hash.value(&pairs),
+            CollectionType::Hash.to_json(&pairs),
             json!({"a": "1.50", "b": "inf"})
         );
         assert_eq!(
-            Collection::SortedSet.value(&pairs),
+            CollectionType::SortedSet.to_json(&pairs),
             json!([{"member": "a", "score": 1.5}, {"member": "b", "score": "inf"}])
         );
         let entry = [element(&["1-0", "a", "b"])];
         assert_eq!(
-            Collection::Stream.value(&entry),
+            CollectionType::Stream.to_json(&entry),
             json!([{"id": "1-0", "fields": {"a": "b"}}])
         );
     }

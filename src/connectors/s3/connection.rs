@@ -14,26 +14,26 @@ use domicile_ledger::workflow_file::ObjectStore;
 use tokio::sync::Mutex;
 
 /// An HTTP client and the CA bundle with which it was built.
-pub type Kept = Mutex<Option<(Option<Vec<u8>>, HttpClient)>>;
+pub type CachedClient = Mutex<Option<(Option<Vec<u8>>, HttpClient)>>;
 
 /// Reads the credentials and returns a bucket client for one batch.
-pub async fn open(
-    place: &ObjectStore,
+pub async fn open_bucket(
+    config: &ObjectStore,
     credentials: &Path,
-    kept: &Kept,
+    cache: &CachedClient,
     limits: &ConnectorLimits,
 ) -> Result<ObjectStoreClient, TargetError> {
     let key = read_secret(credentials, files::ACCESS_KEY_ID)?;
     let secret = read_secret(credentials, files::SECRET_ACCESS_KEY)?;
     let ca = read_ca_bundle(credentials)?;
-    let mut kept = kept.lock().await;
-    let http = match &*kept {
-        Some((of, http)) if *of == ca => http.clone(),
+    let mut cache = cache.lock().await;
+    let http = match &*cache {
+        Some((cached_ca, http)) if *cached_ca == ca => http.clone(),
         _ => {
             let http = HttpClient::new(ca.as_deref(), limits.connect, limits.response)?;
-            *kept = Some((ca, http.clone()));
+            *cache = Some((ca, http.clone()));
             http
         }
     };
-    Ok(ObjectStoreClient::new(place, (&key, &secret), http)?.for_one_batch())
+    Ok(ObjectStoreClient::new(config, (&key, &secret), http)?.for_one_batch())
 }

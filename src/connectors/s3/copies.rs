@@ -8,82 +8,82 @@ use std::collections::BTreeMap;
 use futures::StreamExt as _;
 use serde_json::{Value, json};
 
-use super::erasing::Answers;
-use super::walking::{AT_ONCE, Found};
+use super::erasing::ErasureResults;
+use super::walking::{MAX_CONCURRENT_REQUESTS, ListedVersion};
 use domicile_buckets::ObjectStoreClient;
 use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::Evidence;
 
 /// Maximum number of versions per data subject whose status is read in one call. Each takes one
 /// request.
-const MOST: usize = 100;
-const COPIED: &str = "copiedToOthers";
+const MAX_STATUS_CHECKS: usize = 100;
+const EVIDENCE_KEY: &str = "copiedToOthers";
 
 /// Whether a data subject's objects were replicated, ordered from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Copied {
+pub enum ReplicationStatus {
     #[default]
-    No,
+    NotReplicated,
     /// The status of some versions was not read.
-    Untold,
+    Unknown,
     /// Replicas exist or have existed.
-    Yes,
+    Replicated,
 }
 
-impl From<Option<bool>> for Copied {
-    fn from(said: Option<bool>) -> Self {
-        match said {
-            Some(true) => Self::Yes,
-            Some(false) => Self::No,
-            None => Self::Untold,
+impl From<Option<bool>> for ReplicationStatus {
+    fn from(replicated: Option<bool>) -> Self {
+        match replicated {
+            Some(true) => Self::Replicated,
+            Some(false) => Self::NotReplicated,
+            None => Self::Unknown,
         }
     }
 }
 
-impl Copied {
+impl ReplicationStatus {
     /// Returns the key and value to store in the evidence.
-    pub fn evidence(self) -> (String, Value) {
-        let said = match self {
-            Self::No => json!(false),
-            Self::Untold => {
+    pub fn to_evidence(self) -> (String, Value) {
+        let value = match self {
+            Self::NotReplicated => json!(false),
+            Self::Unknown => {
                 json!("unknown: the replication status of some object versions was not read")
             }
-            Self::Yes => json!(true),
+            Self::Replicated => json!(true),
         };
-        (COPIED.to_owned(), said)
+        (EVIDENCE_KEY.to_owned(), value)
     }
 
     /// Reads the status from an erasure's evidence. Evidence from an earlier release yields
     /// `Unknown`.
-    pub fn read(erased: Option<&Evidence>) -> Self {
-        erased.and_then(|e| e.0.get(COPIED)?.as_bool()).into()
+    pub fn from_evidence(erased: Option<&Evidence>) -> Self {
+        erased.and_then(|e| e.0.get(EVIDENCE_KEY)?.as_bool()).into()
     }
 }
 
 /// Reads the replication status of these versions and records the worst one for each data subject.
-pub async fn note(store: &ObjectStoreClient, found: &[Found], answers: &mut Answers) -> Result<(), TargetError> {
-    let mut asked: BTreeMap<usize, usize> = BTreeMap::new();
-    let mut worse = |who: usize, copied: Copied| {
-        if let Some(Ok(erased)) = answers.get_mut(who) {
-            erased.copied = erased.copied.max(copied);
+pub async fn record_replication_status(store: &ObjectStoreClient, versions: &[ListedVersion], results: &mut ErasureResults) -> Result<(), TargetError> {
+    let mut checks_by_owner: BTreeMap<usize, usize> = BTreeMap::new();
+    let mut record_worst = |owner: usize, status: ReplicationStatus| {
+        if let Some(Ok(erased)) = results.get_mut(owner) {
+            erased.replication = erased.replication.max(status);
         }
     };
-    let mut questions = Vec::new();
-    for found in found {
-        let count = asked.entry(found.who).or_default();
+    let mut requests = Vec::new();
+    for versions in versions {
+        let count = checks_by_owner.entry(versions.owner).or_default();
         *count += 1;
-        if *count > MOST {
-            worse(found.who, Copied::Untold);
+        if *count > MAX_STATUS_CHECKS {
+            record_worst(versions.owner, ReplicationStatus::Unknown);
         } else {
-            questions.push(async move {
-                let copied = store.was_replicated(&found.entry.version).await;
-                (found.who, copied.map(Copied::from))
+            requests.push(async move {
+                let status = store.was_replicated(&versions.entry.version).await;
+                (versions.owner, status.map(ReplicationStatus::from))
             });
         }
     }
-    let mut asking = futures::stream::iter(questions).buffer_unordered(AT_ONCE);
-    while let Some((who, copied)) = asking.next().await {
-        worse(who, copied?);
+    let mut responses = futures::stream::iter(requests).buffer_unordered(MAX_CONCURRENT_REQUESTS);
+    while let Some((owner, status)) = responses.next().await {
+        record_worst(owner, status?);
     }
     Ok(())
 }
@@ -95,35 +95,35 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
-    use super::super::erasing::Erased;
+    use super::super::erasing::ErasureSummary;
     use super::*;
     use domicile_buckets::http::HttpClient;
     use domicile_buckets::{VersionEntry, ObjectVersion};
     use domicile_ledger::workflow_file::ObjectStore;
 
     /// Starts a mock versioned bucket in which an object's name determines its replication status.
-    async fn bucket() -> ObjectStoreClient {
+    async fn mock_bucket() -> ObjectStoreClient {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
-                let mut asked = Vec::new();
-                while !asked.ends_with(b"\r\n\r\n") {
-                    asked.push(stream.read_u8().await.unwrap());
+                let mut request = Vec::new();
+                while !request.ends_with(b"\r\n\r\n") {
+                    request.push(stream.read_u8().await.unwrap());
                 }
-                let asked = String::from_utf8(asked).unwrap();
-                assert!(asked.starts_with("HEAD /photos/"), "{asked}");
-                let says = match asked.split(['/', '?']).nth(2).unwrap() {
+                let request = String::from_utf8(request).unwrap();
+                assert!(request.starts_with("HEAD /photos/"), "{request}");
+                let status_and_headers = match request.split(['/', '?']).nth(2).unwrap() {
                     "secret" => "403 Forbidden".to_owned(),
                     "plain" => "200 OK".to_owned(),
                     status => format!("200 OK\r\nx-amz-replication-status: {status}"),
                 };
-                let answer =
-                    format!("HTTP/1.1 {says}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
-                stream.write_all(answer.as_bytes()).await.unwrap();
+                let response =
+                    format!("HTTP/1.1 {status_and_headers}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
+                stream.write_all(response.as_bytes()).await.unwrap();
             }
         });
-        let place = ObjectStore {
+        let config = ObjectStore {
             bucket: "photos".into(),
             endpoint: Some(endpoint),
             signing_region: "r".into(),
@@ -131,17 +131,17 @@ mod tests {
             objects: Vec::new(),
             listed: Vec::new(),
         };
-        let patience = Duration::from_mins(1);
-        let http = HttpClient::new(None, patience, patience).unwrap();
-        ObjectStoreClient::new(&place, ("key", "secret"), http).unwrap()
+        let timeout = Duration::from_mins(1);
+        let http = HttpClient::new(None, timeout, timeout).unwrap();
+        ObjectStoreClient::new(&config, ("key", "secret"), http).unwrap()
     }
 
     #[tokio::test]
-    async fn versions_tell_of_rules_that_are_gone() {
-        let copied = async |objects: &[&str]| {
-            let found = objects.iter().map(|object| Found {
-                who: 0,
-                name: 0,
+    async fn detects_replication_from_version_status() {
+        let status_of = async |objects: &[&str]| {
+            let versions = objects.iter().map(|object| ListedVersion {
+                owner: 0,
+                template_index: 0,
                 entry: VersionEntry {
                     version: ObjectVersion {
                         object: (*object).to_owned(),
@@ -151,31 +151,31 @@ mod tests {
                     is_delete_marker: false,
                 },
             });
-            let found: Vec<Found> = found.collect();
-            let mut answers = vec![Ok(Erased {
+            let versions: Vec<ListedVersion> = versions.collect();
+            let mut results = vec![Ok(ErasureSummary {
                 versions: vec![0],
                 uploads: 0,
                 locked: 0,
-                copied: Copied::No,
+                replication: ReplicationStatus::NotReplicated,
             })];
-            note(&bucket().await, &found, &mut answers).await.unwrap();
-            answers[0].as_ref().unwrap().copied
+            record_replication_status(&mock_bucket().await, &versions, &mut results).await.unwrap();
+            results[0].as_ref().unwrap().replication
         };
-        assert_eq!(copied(&["plain", "FAILED"]).await, Copied::No);
-        assert_eq!(copied(&["plain", "COMPLETED"]).await, Copied::Yes);
-        assert_eq!(copied(&["REPLICA"]).await, Copied::Yes);
-        assert_eq!(copied(&["plain", "secret"]).await, Copied::Untold);
-        assert_eq!(copied(&["plain"; MOST + 1]).await, Copied::Untold);
-        assert_eq!(copied(&[]).await, Copied::No);
+        assert_eq!(status_of(&["plain", "FAILED"]).await, ReplicationStatus::NotReplicated);
+        assert_eq!(status_of(&["plain", "COMPLETED"]).await, ReplicationStatus::Replicated);
+        assert_eq!(status_of(&["REPLICA"]).await, ReplicationStatus::Replicated);
+        assert_eq!(status_of(&["plain", "secret"]).await, ReplicationStatus::Unknown);
+        assert_eq!(status_of(&["plain"; MAX_STATUS_CHECKS + 1]).await, ReplicationStatus::Unknown);
+        assert_eq!(status_of(&[]).await, ReplicationStatus::NotReplicated);
     }
 
     #[test]
-    fn an_earlier_release_said_nothing() {
-        for copied in [Copied::No, Copied::Untold, Copied::Yes] {
-            let evidence = Evidence([copied.evidence()].into_iter().collect());
-            assert_eq!(Copied::read(Some(&evidence)), copied);
+    fn status_round_trips_and_defaults_to_unknown() {
+        for status in [ReplicationStatus::NotReplicated, ReplicationStatus::Unknown, ReplicationStatus::Replicated] {
+            let evidence = Evidence([status.to_evidence()].into_iter().collect());
+            assert_eq!(ReplicationStatus::from_evidence(Some(&evidence)), status);
         }
-        assert_eq!(Copied::read(Some(&Evidence::default())), Copied::Untold);
-        assert_eq!(Copied::read(None), Copied::Untold);
+        assert_eq!(ReplicationStatus::from_evidence(Some(&Evidence::default())), ReplicationStatus::Unknown);
+        assert_eq!(ReplicationStatus::from_evidence(None), ReplicationStatus::Unknown);
     }
 }

@@ -4,13 +4,13 @@
 //! from newest to oldest. Delete markers have no content, and the parts of incomplete uploads
 //! cannot be read. Contents are streamed one chunk at a time.
 
-use super::names::OwnObjects;
+use super::names::ObjectLocation;
 use domicile_buckets::http::StreamingResponse;
 use domicile_buckets::{VersionEntry, Method, S3Request, ObjectStoreClient, ObjectVersion};
 use domicile_erasure::export::ExportWriter;
 use domicile_ledger::failure::TargetError;
 
-pub struct Exported {
+pub struct ExportSummary {
     /// Number of exported versions per template.
     pub versions: Vec<u64>,
     /// Total size of the exported versions.
@@ -18,38 +18,38 @@ pub struct Exported {
 }
 
 /// Exports every object version at the data subject's locations.
-pub async fn export(
+pub async fn export_objects(
     store: &ObjectStoreClient,
-    places: &[OwnObjects],
+    locations: &[ObjectLocation],
     names: usize,
-    to: &mut dyn ExportWriter,
-) -> Result<Exported, TargetError> {
-    let mut exported = Exported {
+    writer: &mut dyn ExportWriter,
+) -> Result<ExportSummary, TargetError> {
+    let mut exported = ExportSummary {
         versions: vec![0; names],
         bytes: 0,
     };
-    let mut names = Names::default();
-    for (number, place) in places.iter().enumerate() {
-        let before = places.get(..number).unwrap_or_default();
+    let mut names = FileNamer::default();
+    for (position, location) in locations.iter().enumerate() {
+        let earlier_locations = locations.get(..position).unwrap_or_default();
         let mut next = None;
         loop {
-            let page = store.list_versions(&place.at, next.as_ref()).await?;
+            let page = store.list_versions(&location.path, next.as_ref()).await?;
             for entry in &page.entries {
-                let known = before.iter().any(|p| p.at.matches(&entry.version.object));
-                if entry.is_delete_marker || known {
+                let already_exported = earlier_locations.iter().any(|p| p.path.matches(&entry.version.object));
+                if entry.is_delete_marker || already_exported {
                     continue;
                 }
-                let name = names.of(entry);
+                let name = names.file_name(entry);
                 // The version may have been deleted since it was listed.
-                let Some(mut content) = content(store, &entry.version).await? else {
+                let Some(mut content) = open_version(store, &entry.version).await? else {
                     continue;
                 };
-                to.start_file(&name).await?;
+                writer.start_file(&name).await?;
                 while let Some(bytes) = content.next_chunk().await? {
                     exported.bytes += u64::try_from(bytes.len()).unwrap_or(0);
-                    to.write_bytes(&bytes).await?;
+                    writer.write_bytes(&bytes).await?;
                 }
-                if let Some(count) = exported.versions.get_mut(place.name) {
+                if let Some(count) = exported.versions.get_mut(location.template_index) {
                     *count += 1;
                 }
             }
@@ -63,18 +63,18 @@ pub async fn export(
 }
 
 /// Opens the content of a version. Returns `None` if the version no longer exists.
-async fn content(store: &ObjectStoreClient, version: &ObjectVersion) -> Result<Option<StreamingResponse>, TargetError> {
+async fn open_version(store: &ObjectStoreClient, version: &ObjectVersion) -> Result<Option<StreamingResponse>, TargetError> {
     let id = version.id.as_deref();
     let query: Vec<(&str, &str)> = id.map(|id| ("versionId", id)).into_iter().collect();
-    let question = S3Request {
+    let request = S3Request {
         method: Method::Get,
         object: Some(&version.object),
         query: &query,
         body: None,
         operation: "read objects and their versions (s3:GetObject, s3:GetObjectVersion)",
     };
-    match store.send_streaming(question).await {
-        Err(fault) if fault.is_not_found() => Ok(None),
+    match store.send_streaming(request).await {
+        Err(error) if error.is_not_found() => Ok(None),
         content => Ok(Some(content?)),
     }
 }
@@ -82,29 +82,29 @@ async fn content(store: &ObjectStoreClient, version: &ObjectVersion) -> Result<O
 /// Assigns file names. Relies on the object store listing each object's versions consecutively,
 /// newest first.
 #[derive(Default)]
-struct Names {
+struct FileNamer {
     object: String,
-    older: u32,
+    older_versions: u32,
 }
 
-impl Names {
-    fn of(&mut self, entry: &VersionEntry) -> String {
+impl FileNamer {
+    fn file_name(&mut self, entry: &VersionEntry) -> String {
         let object = &entry.version.object;
         if self.object != *object {
             *self = Self {
                 object: object.clone(),
-                older: 0,
+                older_versions: 0,
             };
         }
         if entry.is_latest {
             return object.clone();
         }
-        self.older += 1;
+        self.older_versions += 1;
         // Keep the extension last, because it determines which application opens the file.
-        let folder = object.rfind('/').map_or(0, |at| at + 1);
-        let ending = object.rfind('.').filter(|dot| *dot > folder);
-        let (stem, ending) = object.split_at(ending.unwrap_or(object.len()));
-        format!("{stem} (older version {}){ending}", self.older)
+        let basename_start = object.rfind('/').map_or(0, |at| at + 1);
+        let extension = object.rfind('.').filter(|dot| *dot > basename_start);
+        let (stem, extension) = object.split_at(extension.unwrap_or(object.len()));
+        format!("{stem} (older version {}){extension}", self.older_versions)
     }
 }
 
@@ -113,14 +113,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn older_versions_are_seen_by_their_names() {
-        let mut names = Names::default();
+    fn numbers_older_versions_in_file_names() {
+        let mut namer = FileNamer::default();
         let mut name = |object: &str, latest| {
             let version = ObjectVersion {
                 object: object.into(),
                 id: None,
             };
-            names.of(&VersionEntry {
+            namer.file_name(&VersionEntry {
                 version,
                 is_latest: latest,
                 is_delete_marker: false,

@@ -3,69 +3,69 @@
 use futures::future::join_all;
 use jiff::Timestamp;
 
-use super::walking::AT_ONCE;
+use super::walking::MAX_CONCURRENT_REQUESTS;
 use domicile_buckets::{XmlElement, S3Error, Method, S3Request, ObjectStoreClient, ObjectVersion};
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// The Object Lock status of a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lock {
-    Free,
+pub enum LockStatus {
+    Unlocked,
     /// A retention period that ends at this time.
-    Until(Timestamp),
+    RetainedUntil(Timestamp),
     /// A legal hold, which must be removed explicitly.
-    Held,
+    LegalHold,
 }
 
 /// Returns the failure for a data subject with a version under legal hold.
-pub fn held() -> TargetError {
-    let words = "the data subject's objects are under an Object Lock legal hold and cannot be erased until the hold is removed";
-    TargetError::new(FailureReason::Refused, words)
+pub fn legal_hold_failure() -> TargetError {
+    let message = "the data subject's objects are under an Object Lock legal hold and cannot be erased until the hold is removed";
+    TargetError::new(FailureReason::Refused, message)
 }
 
 /// Returns the lock status of each version, in order.
-pub async fn locks(store: &ObjectStoreClient, versions: &[&ObjectVersion]) -> Result<Vec<Lock>, TargetError> {
+pub async fn read_locks(store: &ObjectStoreClient, versions: &[&ObjectVersion]) -> Result<Vec<LockStatus>, TargetError> {
     let mut locks = Vec::with_capacity(versions.len());
-    for some in versions.chunks(AT_ONCE) {
-        for found in join_all(some.iter().map(|version| lock(store, version))).await {
-            locks.push(found?);
+    for chunk in versions.chunks(MAX_CONCURRENT_REQUESTS) {
+        for result in join_all(chunk.iter().map(|version| read_lock(store, version))).await {
+            locks.push(result?);
         }
     }
     Ok(locks)
 }
 
-async fn lock(store: &ObjectStoreClient, version: &ObjectVersion) -> Result<Lock, S3Error> {
-    let doing = "read the legal hold status of objects (s3:GetObjectLegalHold)";
-    let hold = setting(store, version, "legal-hold", doing);
+async fn read_lock(store: &ObjectStoreClient, version: &ObjectVersion) -> Result<LockStatus, S3Error> {
+    let operation = "read the legal hold status of objects (s3:GetObjectLegalHold)";
+    let hold = read_subresource(store, version, "legal-hold", operation);
     if hold.await?.child_text("Status") == "ON" {
-        return Ok(Lock::Held);
+        return Ok(LockStatus::LegalHold);
     }
-    let doing = "read the retention settings of objects (s3:GetObjectRetention)";
-    let retention = setting(store, version, "retention", doing).await?;
+    let operation = "read the retention settings of objects (s3:GetObjectRetention)";
+    let retention = read_subresource(store, version, "retention", operation).await?;
     let until = retention.child_text("RetainUntilDate").parse::<Timestamp>();
     let until = until.ok().filter(|until| *until > Timestamp::now());
-    Ok(until.map_or(Lock::Free, Lock::Until))
+    Ok(until.map_or(LockStatus::Unlocked, LockStatus::RetainedUntil))
 }
 
-async fn setting(
+async fn read_subresource(
     store: &ObjectStoreClient,
     version: &ObjectVersion,
-    what: &str,
-    doing: &str,
+    subresource: &str,
+    operation: &str,
 ) -> Result<XmlElement, S3Error> {
     let id = version.id.as_deref().unwrap_or("null");
-    let question = S3Request {
+    let request = S3Request {
         method: Method::Get,
         object: Some(&version.object),
-        query: &[(what, ""), ("versionId", id)],
+        query: &[(subresource, ""), ("versionId", id)],
         body: None,
-        operation: doing,
+        operation,
     };
-    match store.send(question).await {
+    match store.send(request).await {
         // The version has no such setting. The error code for this differs between object stores.
-        Err(fault) if fault.failure.reason == FailureReason::Refused && fault.code != "AccessDenied" => {
+        Err(error) if error.failure.reason == FailureReason::Refused && error.code != "AccessDenied" => {
             Ok(XmlElement::default())
         }
-        answer => answer,
+        result => result,
     }
 }

@@ -23,15 +23,15 @@ use futures::future::BoxFuture;
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
-use self::connection::{Kept, open};
-use self::copies::Copied;
-use self::ending::Known;
-use self::erasing::{Erased, erase};
-use self::exporting::{Exported, export};
-use self::names::{Name, fill};
-use self::reading::{Stop, read};
-use self::settings::{removes_old, replicas};
-use self::walking::Person;
+use self::connection::{CachedClient, open_bucket};
+use self::copies::ReplicationStatus;
+use self::ending::BucketState;
+use self::erasing::{ErasureSummary, erase_objects};
+use self::exporting::{ExportSummary, export_objects};
+use self::names::{ObjectKeyTemplate, expand_locations};
+use self::reading::{ProbeStop, probe_objects};
+use self::settings::{read_noncurrent_expiration, read_replication};
+use self::walking::SubjectObjects;
 use domicile_buckets::ObjectStoreClient;
 use domicile_erasure::connector::{
     SubjectResults, Connector, ConnectorLimits, Presence, Residue, Subject, merge_results, declared_residue,
@@ -43,147 +43,147 @@ use domicile_ledger::workflow_file::{ObjectStore, Target};
 
 /// The connector for one bucket.
 pub struct S3 {
-    place: ObjectStore,
+    config: ObjectStore,
     /// The directory that holds `access-key-id`, `secret-access-key` and optionally `ca.crt`.
     credentials: PathBuf,
-    names: Vec<Name>,
+    templates: Vec<ObjectKeyTemplate>,
     residue: Option<Residue>,
     limits: ConnectorLimits,
-    eraser: Kept,
-    prober: Kept,
+    erase_client: CachedClient,
+    probe_client: CachedClient,
 }
 
 impl S3 {
     /// Creates the connector without connecting. Fails if a prefix or object template is invalid.
     pub fn new(
         target: &Target,
-        place: &ObjectStore,
+        config: &ObjectStore,
         credentials: &Path,
         limits: ConnectorLimits,
     ) -> anyhow::Result<Self> {
-        let prefixes = place.prefixes.iter().map(|text| Name::parse(text, true));
-        let objects = place.objects.iter().map(|text| Name::parse(text, false));
+        let prefixes = config.prefixes.iter().map(|text| ObjectKeyTemplate::parse(text, true));
+        let objects = config.objects.iter().map(|text| ObjectKeyTemplate::parse(text, false));
         Ok(Self {
-            place: place.clone(),
+            config: config.clone(),
             credentials: credentials.join(&target.name),
-            names: prefixes.chain(objects).collect::<anyhow::Result<_>>()?,
+            templates: prefixes.chain(objects).collect::<anyhow::Result<_>>()?,
             residue: declared_residue(target),
             limits,
-            eraser: Kept::default(),
-            prober: Kept::default(),
+            erase_client: CachedClient::default(),
+            probe_client: CachedClient::default(),
         })
     }
 
-    async fn store(&self, kept: &Kept) -> Result<ObjectStoreClient, TargetError> {
-        open(&self.place, &self.credentials, kept, &self.limits).await
+    async fn open_store(&self, cache: &CachedClient) -> Result<ObjectStoreClient, TargetError> {
+        open_bucket(&self.config, &self.credentials, cache, &self.limits).await
     }
 
     /// Expands the templates for the data subjects with usable identifiers. Also returns one
     /// optional failure per input subject.
-    fn people(&self, subjects: &[Subject<'_>]) -> (Vec<Person>, Vec<Option<TargetError>>) {
-        let mut people = Vec::with_capacity(subjects.len());
+    fn prepare_batch(&self, subjects: &[Subject<'_>]) -> (Vec<SubjectObjects>, Vec<Option<TargetError>>) {
+        let mut batch = Vec::with_capacity(subjects.len());
         let mut failures = Vec::with_capacity(subjects.len());
         for subject in subjects {
-            match fill(&self.names, subject.identifiers) {
-                Ok(places) => {
-                    people.push(Person { places });
+            match expand_locations(&self.templates, subject.identifiers) {
+                Ok(locations) => {
+                    batch.push(SubjectObjects { locations });
                     failures.push(None);
                 }
                 Err(failure) => failures.push(Some(failure)),
             }
         }
-        (people, failures)
+        (batch, failures)
     }
 
-    async fn erase_all(&self, subjects: &[Subject<'_>]) -> Result<SubjectResults<Evidence>, TargetError> {
-        let (people, failures) = self.people(subjects);
-        if people.is_empty() {
+    async fn erase_batch(&self, subjects: &[Subject<'_>]) -> Result<SubjectResults<Evidence>, TargetError> {
+        let (batch, failures) = self.prepare_batch(subjects);
+        if batch.is_empty() {
             return Ok(merge_results(failures, []));
         }
-        let store = self.store(&self.eraser).await?;
+        let store = self.open_store(&self.erase_client).await?;
         // Some objects may have been deleted before the failure.
-        let erased = erase(&store, &people, self.names.len(), self.limits.operation).await;
+        let erased = erase_objects(&store, &batch, self.templates.len(), self.limits.operation).await;
         let erased = erased.map_err(TargetError::mark_maybe_applied)?;
-        let answers = erased.into_iter().map(|erased| {
+        let results = erased.into_iter().map(|erased| {
             let erased = erased?;
             let mut evidence = self.evidence(&erased);
             // Only Amazon S3 is known to retain nothing else, so the replication status matters
             // only there.
             if store.is_aws {
-                evidence.0.extend([erased.copied.evidence()]);
+                evidence.0.extend([erased.replication.to_evidence()]);
             }
             Ok(evidence)
         });
-        Ok(merge_results(failures, answers))
+        Ok(merge_results(failures, results))
     }
 
-    fn evidence(&self, erased: &Erased) -> Evidence {
+    fn evidence(&self, erased: &ErasureSummary) -> Evidence {
         let found = erased.uploads + erased.locked + erased.versions.iter().sum::<u64>() > 0;
         let mut evidence = Map::new();
-        evidence.insert("versions".into(), self.by_name(&erased.versions));
+        evidence.insert("versions".into(), self.counts_by_template(&erased.versions));
         evidence.insert("unfinishedUploads".into(), json!(erased.uploads));
         evidence.insert(Evidence::FOUND.into(), json!(found));
         Evidence(evidence)
     }
 
-    fn by_name(&self, counts: &[u64]) -> Value {
-        let counts = self.names.iter().zip(counts);
-        let counts = counts.map(|(name, count)| (name.text.clone(), json!(count)));
+    fn counts_by_template(&self, counts: &[u64]) -> Value {
+        let counts = self.templates.iter().zip(counts);
+        let counts = counts.map(|(template, count)| (template.text.clone(), json!(count)));
         Value::Object(counts.collect())
     }
 
-    async fn export_one(
+    async fn export_subject(
         &self,
         subject: Subject<'_>,
-        to: &mut dyn ExportWriter,
+        writer: &mut dyn ExportWriter,
     ) -> Result<Evidence, TargetError> {
-        let places = fill(&self.names, subject.identifiers)?;
-        let store = self.store(&self.prober).await?;
-        let Exported { versions, bytes } = export(&store, &places, self.names.len(), to).await?;
+        let locations = expand_locations(&self.templates, subject.identifiers)?;
+        let store = self.open_store(&self.probe_client).await?;
+        let ExportSummary { versions, bytes } = export_objects(&store, &locations, self.templates.len(), writer).await?;
         let mut evidence = Map::new();
-        evidence.insert("versions".into(), self.by_name(&versions));
+        evidence.insert("versions".into(), self.counts_by_template(&versions));
         evidence.insert("bytes".into(), json!(bytes));
         let found = versions.iter().any(|count| *count > 0);
         evidence.insert(Evidence::FOUND.into(), json!(found));
         Ok(Evidence(evidence))
     }
 
-    async fn probe_all(
+    async fn probe_batch(
         &self,
         subjects: &[Subject<'_>],
         erased: &[Evidence],
     ) -> Result<SubjectResults<Presence>, TargetError> {
-        let (people, failures) = self.people(subjects);
-        let asked = failures.iter().enumerate().filter(|(_, f)| f.is_none());
-        let copied = asked.map(|(place, _)| Copied::read(erased.get(place)));
-        let copied: Vec<Copied> = copied.collect();
-        if people.is_empty() {
+        let (batch, failures) = self.prepare_batch(subjects);
+        let valid_subjects = failures.iter().enumerate().filter(|(_, f)| f.is_none());
+        let replication = valid_subjects.map(|(position, _)| ReplicationStatus::from_evidence(erased.get(position)));
+        let replication: Vec<ReplicationStatus> = replication.collect();
+        if batch.is_empty() {
             return Ok(merge_results(failures, []));
         }
-        let store = self.store(&self.prober).await?;
-        let at = Timestamp::now();
-        let seen = read(&store, &people, self.limits.operation).await?;
-        let locked = seen.iter().flatten().any(|left| left.until.is_some());
-        let known = Known {
-            at,
-            amazon: store.is_aws,
-            replicas: replicas(&store, &self.names).await?,
-            removes_old: if locked {
-                removes_old(&store, &self.names).await?
+        let store = self.open_store(&self.probe_client).await?;
+        let read_at = Timestamp::now();
+        let probed = probe_objects(&store, &batch, self.limits.operation).await?;
+        let any_locked = probed.iter().flatten().any(|remaining| remaining.until.is_some());
+        let bucket_state = BucketState {
+            read_at,
+            is_amazon: store.is_aws,
+            replication: read_replication(&store, &self.templates).await?,
+            noncurrent_expiration_days: if any_locked {
+                read_noncurrent_expiration(&store, &self.templates).await?
             } else {
                 None
             },
             residue: self.residue,
         };
-        let answers = seen
+        let results = probed
             .into_iter()
-            .zip(copied)
-            .map(|(left, copied)| match left {
-                Ok(left) => known.ending(left, copied),
-                Err(Stop::There) => Ok(Presence::Present),
-                Err(Stop::Failed(failure)) => Err(failure),
+            .zip(replication)
+            .map(|(remaining, replication)| match remaining {
+                Ok(remaining) => bucket_state.presence(remaining, replication),
+                Err(ProbeStop::Present) => Ok(Presence::Present),
+                Err(ProbeStop::Failed(failure)) => Err(failure),
             });
-        Ok(merge_results(failures, answers))
+        Ok(merge_results(failures, results))
     }
 }
 
@@ -192,7 +192,7 @@ impl Connector for S3 {
         &'a self,
         subjects: &'a [Subject<'a>],
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-        self.erase_all(subjects).boxed()
+        self.erase_batch(subjects).boxed()
     }
 
     fn probe<'a>(
@@ -200,19 +200,19 @@ impl Connector for S3 {
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
     ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
-        self.probe_all(subjects, erased).boxed()
+        self.probe_batch(subjects, erased).boxed()
     }
 
     fn export<'a>(
         &'a self,
         subject: Subject<'a>,
-        to: &'a mut dyn ExportWriter,
+        writer: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
-        self.export_one(subject, to).boxed()
+        self.export_subject(subject, writer).boxed()
     }
 
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
-        self.look_at_rules().boxed()
+        self.check_target().boxed()
     }
 
     fn residue(&self) -> Option<Residue> {

@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
-use super::locks::{Lock, held, locks};
-use super::walking::{Found, Person, Walk, fail};
+use super::locks::{LockStatus, legal_hold_failure, read_locks};
+use super::walking::{ListedVersion, SubjectObjects, VersionLister, record_error};
 use domicile_buckets::{ObjectStoreClient, ObjectVersion};
 use domicile_ledger::failure::TargetError;
 
 /// The versions of a data subject that remain after an erasure because of Object Lock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Locked {
+pub struct LockedVersions {
     /// Number of locked versions. They can only be read by version ID.
     pub versions: u64,
     /// When the last retention period ends. `None` if no version is locked.
@@ -25,50 +25,50 @@ pub struct Locked {
 
 /// Why the probe of a data subject ended early.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Stop {
+pub enum ProbeStop {
     /// The data subject still has objects.
-    There,
+    Present,
     /// The data subject's objects could not be checked.
     Failed(TargetError),
 }
 
-impl From<TargetError> for Stop {
+impl From<TargetError> for ProbeStop {
     fn from(failure: TargetError) -> Self {
         Self::Failed(failure)
     }
 }
 
 /// Lists the objects of these data subjects and returns what remains of each.
-pub async fn read(
+pub async fn probe_objects(
     store: &ObjectStoreClient,
-    people: &[Person],
-    whole: Duration,
-) -> Result<Vec<Result<Locked, Stop>>, TargetError> {
-    let mut answers: Vec<Result<Locked, Stop>> = vec![Ok(Locked::default()); people.len()];
-    let mut walk = Walk::new(people, whole);
-    let mut markers: Vec<Found> = Vec::new();
-    while let Some(found) = walk.step(store, &mut answers).await? {
-        let mut old = Vec::new();
-        for found in found {
-            match (found.entry.is_latest, found.entry.is_delete_marker) {
-                (true, true) => markers.push(found),
-                (false, false) => old.push(found),
-                (true, false) | (false, true) => fail(&mut answers, found.who, Stop::There),
+    batch: &[SubjectObjects],
+    timeout: Duration,
+) -> Result<Vec<Result<LockedVersions, ProbeStop>>, TargetError> {
+    let mut results: Vec<Result<LockedVersions, ProbeStop>> = vec![Ok(LockedVersions::default()); batch.len()];
+    let mut lister = VersionLister::new(batch, timeout);
+    let mut markers: Vec<ListedVersion> = Vec::new();
+    while let Some(listed) = lister.next_entries(store, &mut results).await? {
+        let mut noncurrent = Vec::new();
+        for listed in listed {
+            match (listed.entry.is_latest, listed.entry.is_delete_marker) {
+                (true, true) => markers.push(listed),
+                (false, false) => noncurrent.push(listed),
+                (true, false) | (false, true) => record_error(&mut results, listed.owner, ProbeStop::Present),
             }
         }
-        old.retain(|found| answers.get(found.who).is_some_and(Result::is_ok));
-        let versions: Vec<&ObjectVersion> = old.iter().map(|f| &f.entry.version).collect();
-        let locks = locks(store, &versions).await?;
+        noncurrent.retain(|listed| results.get(listed.owner).is_some_and(Result::is_ok));
+        let versions: Vec<&ObjectVersion> = noncurrent.iter().map(|f| &f.entry.version).collect();
+        let locks = read_locks(store, &versions).await?;
         let mut locked = HashSet::new();
-        for (found, lock) in old.iter().zip(locks) {
+        for (listed, lock) in noncurrent.iter().zip(locks) {
             match lock {
-                Lock::Free => fail(&mut answers, found.who, Stop::There),
-                Lock::Held => fail(&mut answers, found.who, held()),
-                Lock::Until(until) => {
-                    locked.insert(found.entry.version.object.as_str());
-                    if let Some(Ok(left)) = answers.get_mut(found.who) {
-                        left.versions += 1;
-                        left.until = left.until.max(Some(until));
+                LockStatus::Unlocked => record_error(&mut results, listed.owner, ProbeStop::Present),
+                LockStatus::LegalHold => record_error(&mut results, listed.owner, legal_hold_failure()),
+                LockStatus::RetainedUntil(until) => {
+                    locked.insert(listed.entry.version.object.as_str());
+                    if let Some(Ok(remaining)) = results.get_mut(listed.owner) {
+                        remaining.versions += 1;
+                        remaining.until = remaining.until.max(Some(until));
                     }
                 }
             }
@@ -76,23 +76,23 @@ pub async fn read(
         // A delete marker that hides no locked version still has to be deleted.
         markers.retain(|marker| {
             let object = marker.entry.version.object.as_str();
-            let hides = locked.contains(object);
-            let waits = walk.unfinished.contains(object);
-            if !hides && !waits {
-                fail(&mut answers, marker.who, Stop::There);
+            let hides_locked = locked.contains(object);
+            let is_incomplete = lister.unfinished.contains(object);
+            if !hides_locked && !is_incomplete {
+                record_error(&mut results, marker.owner, ProbeStop::Present);
             }
-            !hides && waits
+            !hides_locked && is_incomplete
         });
-        walk.skip_answered(&answers);
+        lister.skip_finished(&results);
     }
-    if answers.iter().all(Result::is_err) {
-        return Ok(answers);
+    if results.iter().all(Result::is_err) {
+        return Ok(results);
     }
-    for (who, upload) in walk.uploads(store).await? {
-        let open = answers.get(who).is_some_and(Result::is_ok);
-        if open && store.upload_exists(&upload).await? {
-            fail(&mut answers, who, Stop::There);
+    for (owner, upload) in lister.list_uploads(store).await? {
+        let undecided = results.get(owner).is_some_and(Result::is_ok);
+        if undecided && store.upload_exists(&upload).await? {
+            record_error(&mut results, owner, ProbeStop::Present);
         }
     }
-    Ok(answers)
+    Ok(results)
 }

@@ -5,9 +5,9 @@
 use futures::future::join_all;
 
 use super::S3;
-use super::ending::PATIENCE_DAYS;
-use super::names::Name;
-use super::settings::{Replicas, removes_old, replicas};
+use super::ending::MAX_LOCK_WAIT_DAYS;
+use super::names::ObjectKeyTemplate;
+use super::settings::{BucketReplication, read_noncurrent_expiration, read_replication};
 use crate::legacy_text;
 use domicile_buckets::{XmlElement, S3Error, ObjectPath, S3Request, ObjectStoreClient, ObjectVersion, parse_bucket_location};
 use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
@@ -15,81 +15,81 @@ use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::{Finding, Severity};
 
 /// The lifecycle rule that findings recommend for deleting noncurrent versions.
-const RULE: &str =
+const RECOMMENDED_LIFECYCLE_RULE: &str =
     "a lifecycle rule with NoncurrentVersionExpiration and ExpiredObjectDeleteMarker";
 
 impl S3 {
     /// Checks the permissions and, if they are sufficient, the bucket's settings.
-    pub(super) async fn look_at_rules(&self) -> Result<Vec<Finding>, TargetError> {
-        let store = self.store(&self.prober).await?;
-        let mut findings = self.look_at_rights(&store).await?;
+    pub(super) async fn check_target(&self) -> Result<Vec<Finding>, TargetError> {
+        let store = self.open_store(&self.probe_client).await?;
+        let mut findings = self.check_permissions(&store).await?;
         if findings.is_empty() {
-            findings.extend(self.look_at_settings(&store).await?);
+            findings.extend(self.check_bucket_settings(&store).await?);
         }
         Ok(findings)
     }
 
     /// Tries each required operation on keys with a random identifier.
-    async fn look_at_rights(&self, store: &ObjectStoreClient) -> Result<Vec<Finding>, TargetError> {
-        let nobody = rand::random::<u128>().to_string();
+    async fn check_permissions(&self, store: &ObjectStoreClient) -> Result<Vec<Finding>, TargetError> {
+        let random_id = rand::random::<u128>().to_string();
         let mut findings = Vec::new();
-        for name in &self.names {
-            let at = ObjectPath {
-                path: name.example(&nobody),
-                is_prefix: name.below,
+        for template in &self.templates {
+            let location = ObjectPath {
+                path: template.example_key(&random_id),
+                is_prefix: template.is_prefix,
             };
-            note(&mut findings, store.list_versions(&at, None).await)?;
+            record_rejection(&mut findings, store.list_versions(&location, None).await)?;
             let version = ObjectVersion {
-                object: at.path,
+                object: location.path,
                 id: Some("null".into()),
             };
-            let kept = note(&mut findings, store.delete_versions(&[&version]).await)?;
-            if kept.is_some_and(|kept| kept.values().any(|code| code == "AccessDenied")) {
-                let words = format!(
+            let errors = record_rejection(&mut findings, store.delete_versions(&[&version]).await)?;
+            if errors.is_some_and(|errors| errors.values().any(|code| code == "AccessDenied")) {
+                let message = format!(
                     "the access key is not permitted to delete objects that match {}; grant it s3:DeleteObject and \
                      s3:DeleteObjectVersion on bucket {}",
-                    name.text,
+                    template.text,
                     store.bucket_name()
                 );
-                findings.push(Finding::new(Severity::Blocking, words));
+                findings.push(Finding::new(Severity::Blocking, message));
             }
         }
-        note(&mut findings, store.list_uploads(None).await)?;
+        record_rejection(&mut findings, store.list_uploads(None).await)?;
         findings.sort();
         findings.dedup();
         Ok(findings)
     }
 
-    async fn look_at_settings(&self, store: &ObjectStoreClient) -> Result<Vec<Finding>, TargetError> {
-        let asked = ["location", "versioning", "object-lock"];
-        let answers = asked.map(|what| async move {
-            let answer = store
+    async fn check_bucket_settings(&self, store: &ObjectStoreClient) -> Result<Vec<Finding>, TargetError> {
+        let subresources = ["location", "versioning", "object-lock"];
+        let results = subresources.map(|subresource| async move {
+            let result = store
                 .send(S3Request::get(
-                    &[(what, "")],
+                    &[(subresource, "")],
                     "read the bucket configuration",
                 ))
                 .await;
             // Treat a setting that is missing or may not be read as unset.
-            match answer {
-                Err(fault) if fault.failure.reason == FailureReason::Refused => Ok(XmlElement::default()),
-                answer => answer,
+            match result {
+                Err(error) if error.failure.reason == FailureReason::Refused => Ok(XmlElement::default()),
+                result => result,
             }
         });
-        let answers: Result<Vec<XmlElement>, S3Error> = join_all(answers).await.into_iter().collect();
-        let answers = answers?;
-        let [place, versioning, lock] = answers.as_slice() else {
+        let results: Result<Vec<XmlElement>, S3Error> = join_all(results).await.into_iter().collect();
+        let results = results?;
+        let [bucket_location, versioning, lock] = results.as_slice() else {
             return Ok(Vec::new());
         };
-        let along = self.names.iter().filter_map(Name::takes_along);
-        let along = along.map(|words| Finding::new(Severity::Advice, words));
-        let mut findings: Vec<Finding> = along.collect();
-        if let Some(there) = parse_bucket_location(place)
-            && there != store.region()
+        let warnings = self.templates.iter().filter_map(ObjectKeyTemplate::overmatch_warning);
+        let warnings = warnings.map(|message| Finding::new(Severity::Advice, message));
+        let mut findings: Vec<Finding> = warnings.collect();
+        if let Some(bucket_region) = parse_bucket_location(bucket_location)
+            && bucket_region != store.region()
         {
             findings.push(Finding::new(
                 Severity::Advice,
                 format!(
-                    "bucket {} is in region {there}, but signingRegion is {}. Correct signingRegion, and check that the target's \
+                    "bucket {} is in region {bucket_region}, but signingRegion is {}. Correct signingRegion, and check that the target's \
                      `region` field names the Region in which the bucket is located",
                     store.bucket_name(),
                     store.region()
@@ -97,25 +97,25 @@ impl S3 {
             ));
         }
         if versioning.child_text("MfaDelete") == "Enabled" {
-            let words = "the bucket has MFA delete enabled, so Domicile cannot delete object versions; disable MFA delete";
-            findings.push(Finding::new(Severity::Blocking, words));
+            let message = "the bucket has MFA delete enabled, so Domicile cannot delete object versions; disable MFA delete";
+            findings.push(Finding::new(Severity::Blocking, message));
         }
         if lock.child_text("ObjectLockEnabled") == "Enabled"
-            && removes_old(store, &self.names).await?.is_none()
+            && read_noncurrent_expiration(store, &self.templates).await?.is_none()
         {
-            findings.push(locks(lock));
+            findings.push(object_lock_finding(lock));
         }
-        match replicas(store, &self.names).await? {
-            Replicas::In(mut buckets) => {
-                buckets.retain(|bucket| !self.place.listed.contains(bucket));
+        match read_replication(store, &self.templates).await? {
+            BucketReplication::Destinations(mut buckets) => {
+                buckets.retain(|bucket| !self.config.listed.contains(bucket));
                 findings.extend(buckets.iter().map(String::as_str).map(replicated_bucket));
             }
-            Replicas::Untold => findings.push(Finding::new(
+            BucketReplication::Unknown => findings.push(Finding::new(
                 Severity::Advice,
                 "cannot check whether the bucket is replicated, because the access key is not permitted to read its replication \
                  configuration; grant it s3:GetReplicationConfiguration",
             )),
-            Replicas::Nowhere => {}
+            BucketReplication::NotConfigured => {}
         }
         if !store.is_aws && self.residue.is_none() {
             findings.push(Finding::new(
@@ -143,38 +143,38 @@ fn replicated_bucket(bucket: &str) -> Finding {
 
 /// Reports Object Lock on a bucket that has no lifecycle rule to delete versions after their
 /// retention period.
-fn locks(lock: &XmlElement) -> Finding {
-    let by_default = lock
+fn object_lock_finding(lock: &XmlElement) -> Finding {
+    let default_retention = lock
         .child("Rule")
         .and_then(|rule| rule.child("DefaultRetention"));
-    let number = |name: &str| by_default.and_then(|d| d.child_text(name).parse::<u32>().ok());
+    let number = |name: &str| default_retention.and_then(|d| d.child_text(name).parse::<u32>().ok());
     let years = number("Years").unwrap_or(0);
     let days = number("Days")
         .unwrap_or(0)
         .saturating_add(years.saturating_mul(365));
-    if days > PATIENCE_DAYS {
-        let words = format!(
+    if days > MAX_LOCK_WAIT_DAYS {
+        let message = format!(
             "the bucket's default Object Lock retention is {days} days, and no lifecycle rule deletes objects afterward, so erasure \
-             requests cannot complete. Add {RULE}"
+             requests cannot complete. Add {RECOMMENDED_LIFECYCLE_RULE}"
         );
-        return Finding::new(Severity::Blocking, words);
+        return Finding::new(Severity::Blocking, message);
     }
-    let words = format!(
+    let message = format!(
         "the bucket has Object Lock enabled, but no lifecycle rule deletes objects after their retention period. An erasure waits if an \
-         object's retention period ends within {PATIENCE_DAYS} days, and fails if it ends later. Add {RULE}"
+         object's retention period ends within {MAX_LOCK_WAIT_DAYS} days, and fails if it ends later. Add {RECOMMENDED_LIFECYCLE_RULE}"
     );
-    Finding::new(Severity::Advice, words)
+    Finding::new(Severity::Advice, message)
 }
 
 /// Records a rejected request as a finding. Other errors, such as timeouts, are returned.
-fn note<T>(findings: &mut Vec<Finding>, answer: Result<T, S3Error>) -> Result<Option<T>, TargetError> {
-    match answer {
-        Ok(answer) => Ok(Some(answer)),
-        Err(fault) if matches!(fault.failure.reason, FailureReason::Refused | FailureReason::Missing) => {
-            findings.push(Finding::new(Severity::Blocking, fault.failure.detail));
+fn record_rejection<T>(findings: &mut Vec<Finding>, result: Result<T, S3Error>) -> Result<Option<T>, TargetError> {
+    match result {
+        Ok(result) => Ok(Some(result)),
+        Err(error) if matches!(error.failure.reason, FailureReason::Refused | FailureReason::Missing) => {
+            findings.push(Finding::new(Severity::Blocking, error.failure.detail));
             Ok(None)
         }
-        Err(fault) => Err(fault.failure),
+        Err(error) => Err(error.failure),
     }
 }
 
@@ -183,23 +183,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_locks_are_worse_than_short_ones() {
-        let found = |retention: &str| {
+    fn long_default_retention_fails_check() {
+        let finding_for = |retention: &str| {
             let lock =
                 format!("<L><Rule><DefaultRetention>{retention}</DefaultRetention></Rule></L>");
-            locks(&XmlElement::parse(lock.as_bytes()).unwrap())
+            object_lock_finding(&XmlElement::parse(lock.as_bytes()).unwrap())
         };
-        assert_eq!(found("<Days>7</Days>").severity, Severity::Advice);
-        assert_eq!(found("").severity, Severity::Advice);
-        let long = found("<Years>2</Years>");
+        assert_eq!(finding_for("<Days>7</Days>").severity, Severity::Advice);
+        assert_eq!(finding_for("").severity, Severity::Advice);
+        let long = finding_for("<Years>2</Years>");
         assert_eq!(long.severity, Severity::Blocking);
         assert!(long.detail.contains("730 days"), "{}", long.detail);
     }
 
     #[test]
-    fn omissions_accepted_by_their_earlier_text_stay_accepted() {
+    fn findings_match_their_legacy_text() {
         let finding = replicated_bucket("mirror");
-        let earlier = "the bucket is copied to mirror, or was, and objects stay there when they are erased here: add a target for it";
-        assert!(finding.matches_acceptance(earlier), "{finding:?}");
+        let legacy = "the bucket is copied to mirror, or was, and objects stay there when they are erased here: add a target for it";
+        assert!(finding.matches_acceptance(legacy), "{finding:?}");
     }
 }

@@ -7,110 +7,110 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 
-use super::names::OwnObjects;
+use super::names::ObjectLocation;
 use domicile_buckets::{VersionEntry, ListCursor, ObjectStoreClient, MultipartUpload};
 use domicile_ledger::failure::{TargetError, FailureReason};
 
-pub const AT_ONCE: usize = 16;
+pub const MAX_CONCURRENT_REQUESTS: usize = 16;
 
 /// The locations of one data subject's objects.
-pub struct Person {
-    pub places: Vec<OwnObjects>,
+pub struct SubjectObjects {
+    pub locations: Vec<ObjectLocation>,
 }
 
 /// A listed version or delete marker and its owner.
-pub struct Found {
+pub struct ListedVersion {
     /// Position of the data subject in the batch.
-    pub who: usize,
+    pub owner: usize,
     /// Index of the template that matched.
-    pub name: usize,
+    pub template_index: usize,
     pub entry: VersionEntry,
 }
 
 struct Cursor<'p> {
-    who: usize,
-    place: &'p OwnObjects,
+    owner: usize,
+    location: &'p ObjectLocation,
     next: Option<ListCursor>,
 }
 
 /// Pages through all locations of a batch.
-pub struct Walk<'p> {
-    people: &'p [Person],
+pub struct VersionLister<'p> {
+    batch: &'p [SubjectObjects],
     cursors: VecDeque<Cursor<'p>>,
-    begun: Instant,
-    whole: Duration,
+    started_at: Instant,
+    timeout: Duration,
     /// Objects whose versions may continue on the next page.
     pub unfinished: HashSet<String>,
 }
 
-impl<'p> Walk<'p> {
+impl<'p> VersionLister<'p> {
     /// Creates a lister that gives up after `timeout`.
-    pub fn new(people: &'p [Person], whole: Duration) -> Self {
-        let places = people.iter().enumerate().flat_map(|(who, person)| {
-            let places = person.places.iter();
-            places.map(move |place| Cursor {
-                who,
-                place,
+    pub fn new(batch: &'p [SubjectObjects], timeout: Duration) -> Self {
+        let cursors = batch.iter().enumerate().flat_map(|(owner, member)| {
+            let cursors = member.locations.iter();
+            cursors.map(move |location| Cursor {
+                owner,
+                location,
                 next: None,
             })
         });
         Self {
-            people,
-            cursors: places.collect(),
-            begun: Instant::now(),
-            whole,
+            batch,
+            cursors: cursors.collect(),
+            started_at: Instant::now(),
+            timeout,
             unfinished: HashSet::new(),
         }
     }
 
     /// Stops listing for the data subjects whose result is already an error.
-    pub fn skip_answered<T, E>(&mut self, answers: &[Result<T, E>]) {
-        let open = |cursor: &Cursor<'_>| answers.get(cursor.who).is_some_and(Result::is_ok);
-        self.cursors.retain(open);
+    pub fn skip_finished<T, E>(&mut self, results: &[Result<T, E>]) {
+        let is_undecided = |cursor: &Cursor<'_>| results.get(cursor.owner).is_some_and(Result::is_ok);
+        self.cursors.retain(is_undecided);
     }
 
     /// Returns the entries of the next pages, or `None` at the end. A data subject whose listing is
     /// rejected or times out gets a failure in `results`.
-    pub async fn step<T, E: From<TargetError>>(
+    pub async fn next_entries<T, E: From<TargetError>>(
         &mut self,
         store: &ObjectStoreClient,
-        answers: &mut [Result<T, E>],
-    ) -> Result<Option<Vec<Found>>, TargetError> {
-        if self.begun.elapsed() > self.whole {
+        results: &mut [Result<T, E>],
+    ) -> Result<Option<Vec<ListedVersion>>, TargetError> {
+        if self.started_at.elapsed() > self.timeout {
             for cursor in self.cursors.drain(..) {
-                let words = format!(
+                let message = format!(
                     "timed out after {}s processing the data subject's objects; the next attempt continues with the remaining objects",
-                    self.whole.as_secs()
+                    self.timeout.as_secs()
                 );
-                let failure = TargetError::new(FailureReason::Timeout, words).mark_maybe_applied();
-                fail(answers, cursor.who, failure);
+                let failure = TargetError::new(FailureReason::Timeout, message).mark_maybe_applied();
+                record_error(results, cursor.owner, failure);
             }
         }
         self.unfinished.clear();
         if self.cursors.is_empty() {
             return Ok(None);
         }
-        let some: Vec<Cursor<'_>> = self
+        let active: Vec<Cursor<'_>> = self
             .cursors
-            .drain(..AT_ONCE.min(self.cursors.len()))
+            .drain(..MAX_CONCURRENT_REQUESTS.min(self.cursors.len()))
             .collect();
-        let pages = some
+        let pages = active
             .iter()
-            .map(|c| store.list_versions(&c.place.at, c.next.as_ref()));
+            .map(|c| store.list_versions(&c.location.path, c.next.as_ref()));
         let pages = join_all(pages).await;
-        let mut all = Vec::new();
-        for (cursor, page) in some.into_iter().zip(pages) {
+        let mut listed = Vec::new();
+        for (cursor, page) in active.into_iter().zip(pages) {
             let page = match page {
                 Ok(page) => page,
                 // The failure may be specific to this data subject: the key is too long, or the
                 // policy allows only some prefixes.
-                Err(fault) if fault.failure.reason == FailureReason::Refused => {
-                    fail(answers, cursor.who, fault.failure);
+                Err(error) if error.failure.reason == FailureReason::Refused => {
+                    record_error(results, cursor.owner, error.failure);
                     continue;
                 }
-                Err(fault) => return Err(fault.failure),
+                Err(error) => return Err(error.failure),
             };
-            let (who, name) = (cursor.who, cursor.place.name);
+            let (owner, template_index) = (cursor.owner, cursor.location.template_index);
             if let Some(next) = page.next {
                 let last = page.entries.last();
                 self.unfinished
@@ -121,44 +121,44 @@ impl<'p> Walk<'p> {
                 });
             }
             let entries = page.entries.into_iter();
-            all.extend(entries.map(|entry| Found { who, name, entry }));
+            listed.extend(entries.map(|entry| ListedVersion { owner, template_index, entry }));
         }
-        Ok(Some(all))
+        Ok(Some(listed))
     }
 
     /// Returns the incomplete multipart uploads of the batch, each with its owner.
-    pub async fn uploads(&self, store: &ObjectStoreClient) -> Result<Vec<(usize, MultipartUpload)>, TargetError> {
-        let mut found = Vec::new();
+    pub async fn list_uploads(&self, store: &ObjectStoreClient) -> Result<Vec<(usize, MultipartUpload)>, TargetError> {
+        let mut owned_uploads = Vec::new();
         let mut next = None;
         loop {
-            let (uploads, more) = store.list_uploads(next.as_ref()).await?;
+            let (uploads, next_page) = store.list_uploads(next.as_ref()).await?;
             for upload in uploads {
-                let people = self.people.iter().enumerate();
-                let whose =
-                    people.filter(|(_, p)| p.places.iter().any(|p| p.at.matches(&upload.object)));
-                found.extend(whose.map(|(who, _)| (who, upload.clone())));
+                let batch = self.batch.iter().enumerate();
+                let owners =
+                    batch.filter(|(_, p)| p.locations.iter().any(|p| p.path.matches(&upload.object)));
+                owned_uploads.extend(owners.map(|(owner, _)| (owner, upload.clone())));
             }
-            next = more;
+            next = next_page;
             if next.is_none() {
-                return Ok(found);
+                return Ok(owned_uploads);
             }
-            if self.begun.elapsed() > self.whole {
-                let words = format!(
+            if self.started_at.elapsed() > self.timeout {
+                let message = format!(
                     "timed out after {}s listing the bucket's incomplete multipart uploads; add a lifecycle rule with \
                      AbortIncompleteMultipartUpload to remove them",
-                    self.whole.as_secs()
+                    self.timeout.as_secs()
                 );
-                return Err(TargetError::new(FailureReason::Timeout, words));
+                return Err(TargetError::new(FailureReason::Timeout, message));
             }
         }
     }
 }
 
 /// Records an error for a data subject, unless there already is one.
-pub fn fail<T, E>(answers: &mut [Result<T, E>], who: usize, why: impl Into<E>) {
-    if let Some(answer) = answers.get_mut(who)
-        && answer.is_ok()
+pub fn record_error<T, E>(results: &mut [Result<T, E>], owner: usize, error: impl Into<E>) {
+    if let Some(result) = results.get_mut(owner)
+        && result.is_ok()
     {
-        *answer = Err(why.into());
+        *result = Err(error.into());
     }
 }

@@ -7,25 +7,25 @@ fn identifiers(values: &[(&str, &str)]) -> Identifiers {
     values.iter().copied().collect()
 }
 
-fn filled(templates: &[&str], value: &str) -> Result<Vec<Pattern>, TargetError> {
+fn expand(templates: &[&str], value: &str) -> Result<Vec<KeyPattern>, TargetError> {
     let templates: Vec<_> = templates
         .iter()
         .map(|t| Template::parse(t).unwrap())
         .collect();
-    let guard = Guard::of(&templates);
-    let person = identifiers(&[("id", value), ("b", "7")]);
-    let filled = fill(&templates, &guard, &person)?;
-    Ok(filled.into_iter().map(|(_, pattern)| pattern).collect())
+    let guard = IdentifierGuard::from_templates(&templates);
+    let subject = identifiers(&[("id", value), ("b", "7")]);
+    let expanded = expand_templates(&templates, &guard, &subject)?;
+    Ok(expanded.into_iter().map(|(_, pattern)| pattern).collect())
 }
 
 #[test]
-fn every_spelling_of_every_value_is_looked_for() {
+fn expands_every_spelling_of_every_value() {
     let keys = |template: &str, values: &[(&str, &str)]| {
         let template = [Template::parse(template).unwrap()];
-        let filled = fill(&template, &Guard::of(&template), &identifiers(values)).unwrap();
-        let keys = filled
+        let expanded = expand_templates(&template, &IdentifierGuard::from_templates(&template), &identifiers(values)).unwrap();
+        let keys = expanded
             .iter()
-            .map(|(_, p)| String::from_utf8(p.exact().unwrap().to_vec()));
+            .map(|(_, p)| String::from_utf8(p.exact_key().unwrap().to_vec()));
         keys.map(Result::unwrap).collect::<Vec<_>>()
     };
     assert_eq!(
@@ -55,11 +55,11 @@ fn every_spelling_of_every_value_is_looked_for() {
 }
 
 #[test]
-fn combinations_have_a_bound() {
+fn limits_number_of_combinations() {
     let template = [Template::parse("{a}:{b}").unwrap()];
     let many = |name: &'static str| (0..21).map(move |n| (name, format!("{n}")));
-    let person: Identifiers = many("a").chain(many("b")).collect();
-    let failure = fill(&template, &Guard::of(&template), &person).unwrap_err();
+    let subject: Identifiers = many("a").chain(many("b")).collect();
+    let failure = expand_templates(&template, &IdentifierGuard::from_templates(&template), &subject).unwrap_err();
     assert_eq!(failure.reason, FailureReason::Identifier);
     assert!(failure.detail.contains("a and b"), "{failure}");
 }
@@ -83,10 +83,10 @@ fn redis_matches(glob: &[u8], key: &[u8]) -> bool {
 }
 
 #[test]
-fn a_template_is_filled() {
-    let one = &filled(&["session:{id}:*"], "12").unwrap()[0];
-    assert_eq!(one.glob(), b"session:12:*");
-    assert!(one.matches(b"session:12:") && one.matches(b"session:12:a:b"));
+fn expanded_pattern_matches_only_own_keys() {
+    let pattern = &expand(&["session:{id}:*"], "12").unwrap()[0];
+    assert_eq!(pattern.glob(), b"session:12:*");
+    assert!(pattern.matches(b"session:12:") && pattern.matches(b"session:12:a:b"));
     for other in [
         "session:12",
         "session:123:x",
@@ -94,29 +94,29 @@ fn a_template_is_filled() {
         "xsession:12:x",
         "",
     ] {
-        assert!(!one.matches(other.as_bytes()), "{other}");
+        assert!(!pattern.matches(other.as_bytes()), "{other}");
     }
-    let exact = &filled(&["p:{id}:{b}"], "12").unwrap()[0];
-    assert_eq!(exact.exact(), Some(b"p:12:7".as_slice()));
-    let middle = &filled(&["*:{id}:*-x"], "12").unwrap()[0];
+    let exact = &expand(&["p:{id}:{b}"], "12").unwrap()[0];
+    assert_eq!(exact.exact_key(), Some(b"p:12:7".as_slice()));
+    let middle = &expand(&["*:{id}:*-x"], "12").unwrap()[0];
     assert!(middle.matches(b":12:-x") && middle.matches(b"a:12:b-x"));
     assert!(!middle.matches(b"a:12-x") && !middle.matches(b":12-x"));
 }
 
 #[test]
-fn a_template_that_would_be_others_is_refused() {
+fn rejects_invalid_or_ambiguous_templates() {
     for bad in [
         "", "a", "*", "a:{id", "a:{id}*", "*{id}", "{a}{b}", "a?{id}", "[a]{id}", "a}{id}",
     ] {
         assert!(Template::parse(bad).is_err(), "{bad}");
     }
-    assert_eq!(Template::parse("a**:{id}").unwrap().pieces.len(), 4);
+    assert_eq!(Template::parse("a**:{id}").unwrap().segments.len(), 4);
 }
 
 #[test]
-fn a_brace_is_written_twice() {
+fn doubled_brace_is_literal() {
     let key = |template: &str| {
-        let pattern = filled(&[template], "12").unwrap().remove(0);
+        let pattern = expand(&[template], "12").unwrap().remove(0);
         String::from_utf8(pattern.glob()).unwrap()
     };
     for (template, expected) in [
@@ -131,48 +131,48 @@ fn a_brace_is_written_twice() {
     for bad in ["{{id}}", "{{{id}}", "{{id}", "{id}}", "a}}}{id}", "{id}}*"] {
         assert!(Template::parse(bad).is_err(), "{bad}");
     }
-    let json = Template::exact("{{\"id\":{id},\"of\":[{b}]}}").unwrap();
+    let json = Template::parse_literal("{{\"id\":{id},\"of\":[{b}]}}").unwrap();
     assert_eq!(
-        (json.example("7").as_str(), json.placeholders()),
+        (json.example_key("7").as_str(), json.placeholder_count()),
         ("{\"id\":7,\"of\":[7]}", 2)
     );
     // A brace in the identifier would match another data subject's keys.
-    assert!(filled(&["{{{id}}}*"], "1}2").is_err());
+    assert!(expand(&["{{{id}}}*"], "1}2").is_err());
 }
 
 #[test]
-fn an_identifier_that_reaches_others_is_refused() {
-    let refused = |templates: &[&str], value| {
-        filled(templates, value).is_err_and(|f| f.reason == FailureReason::Identifier)
+fn rejects_identifiers_that_could_match_others() {
+    let is_rejected = |templates: &[&str], value| {
+        expand(templates, value).is_err_and(|f| f.reason == FailureReason::Identifier)
     };
-    assert!(refused(&["session:{id}:*"], "12:34"));
-    assert!(refused(&["p:{id}", "p:{id}:settings"], "12:settings"));
-    assert!(refused(&["*:{id}"], "x:12"));
-    assert!(refused(&["a:{id}:{b}"], "1:2"));
-    assert!(refused(&["a:{id}", "a:b:{id}"], "b:12"));
-    assert!(refused(&["a:{id}:*", "a:b:{id}"], "b"));
-    assert!(refused(&["a:{id}:x", "a:b:{id}"], "b"));
-    assert!(!refused(&["a:{id}", "a:b:{id}"], "b"));
-    assert!(refused(&["p:{id}"], ""));
+    assert!(is_rejected(&["session:{id}:*"], "12:34"));
+    assert!(is_rejected(&["p:{id}", "p:{id}:settings"], "12:settings"));
+    assert!(is_rejected(&["*:{id}"], "x:12"));
+    assert!(is_rejected(&["a:{id}:{b}"], "1:2"));
+    assert!(is_rejected(&["a:{id}", "a:b:{id}"], "b:12"));
+    assert!(is_rejected(&["a:{id}:*", "a:b:{id}"], "b"));
+    assert!(is_rejected(&["a:{id}:x", "a:b:{id}"], "b"));
+    assert!(!is_rejected(&["a:{id}", "a:b:{id}"], "b"));
+    assert!(is_rejected(&["p:{id}"], ""));
     // Without a separator after the placeholder, an identifier may contain any character.
-    assert!(!refused(&["p:{id}"], "urn:x:12"));
-    assert!(!refused(&["p:{id}", "q:{id}"], "12:34"));
-    assert!(!refused(
+    assert!(!is_rejected(&["p:{id}"], "urn:x:12"));
+    assert!(!is_rejected(&["p:{id}", "q:{id}"], "12:34"));
+    assert!(!is_rejected(
         &["cart-{id}-*"],
         "550e8400-e29b-41d4-a716-446655440000"
     ));
-    assert!(refused(&["cart-{id}-*"], "550e8400-e29b"));
+    assert!(is_rejected(&["cart-{id}-*"], "550e8400-e29b"));
 }
 
 #[test]
-fn nothing_shows_a_key() {
-    let pattern = &filled(&["p:{id}"], "geheim").unwrap()[0];
+fn debug_output_and_errors_hide_keys() {
+    let pattern = &expand(&["p:{id}"], "geheim").unwrap()[0];
     assert!(!format!("{pattern:?}").contains("geheim"));
-    let failure = filled(&["p:{id}:*"], "geheim:x").unwrap_err();
+    let failure = expand(&["p:{id}:*"], "geheim:x").unwrap_err();
     assert!(!failure.to_string().contains("geheim"), "{failure}");
 }
 
-fn hostile() -> impl Strategy<Value = String> {
+fn special_identifier() -> impl Strategy<Value = String> {
     prop_oneof![
         "[*?\\[\\]\\\\^:a1-]{1,6}",
         "\\PC{1,5}",
@@ -203,8 +203,8 @@ proptest! {
 
     /// Redis's glob matching and `KeyPattern::matches` accept the same keys.
     #[test]
-    fn redis_and_we_agree(template in template(), value in hostile(), key in "[*?\\[\\]\\\\:sap1q.-]{0,10}", own in any::<bool>()) {
-        let Ok(patterns) = filled(&[template], &value) else { return Ok(()) };
+    fn glob_agrees_with_pattern_matching(template in template(), value in special_identifier(), key in "[*?\\[\\]\\\\:sap1q.-]{0,10}", own in any::<bool>()) {
+        let Ok(patterns) = expand(&[template], &value) else { return Ok(()) };
         let key = if own { template.replace('*', &key).replace("{id}", &value) } else { key };
         let key = key.as_bytes();
         for pattern in &patterns {
@@ -212,24 +212,24 @@ proptest! {
         }
         if own {
             prop_assert!(patterns.iter().any(|pattern| pattern.matches(key)));
-            let everybody = Template::parse(template).unwrap().everybody();
-            prop_assert!(redis_matches(&everybody, key));
+            let wildcard_glob = Template::parse(template).unwrap().wildcard_glob();
+            prop_assert!(redis_matches(&wildcard_glob, key));
         }
     }
 
     /// No identifier matches the keys of a data subject with a different, ordinary identifier.
     #[test]
-    fn nobody_elses_keys(
+    fn never_matches_keys_of_other_subjects(
         templates in prop::sample::subsequence(vec!["s:{id}:*", "p:{id}", "p:{id}:x", "p:q:{id}", "a-{id}", "a-{id}-*"], 1..4),
-        value in hostile(),
+        value in special_identifier(),
         other in "[a-z0-9@*?\\[\\]]{1,4}",
-        fill in "[a-z0-9*?]{0,4}",
+        wildcard_text in "[a-z0-9*?]{0,4}",
     ) {
         // Skip identifiers that start like the literal part of another template.
         if other == value || other.starts_with('q') { return Ok(()) }
-        let Ok(patterns) = filled(&templates, &value) else { return Ok(()) };
+        let Ok(patterns) = expand(&templates, &value) else { return Ok(()) };
         for template in &templates {
-            let key = template.replace('*', &fill).replace("{id}", &other);
+            let key = template.replace('*', &wildcard_text).replace("{id}", &other);
             for pattern in &patterns {
                 prop_assert!(!pattern.matches(key.as_bytes()), "{} of {} is {}'s", key, other, value);
             }
@@ -238,13 +238,13 @@ proptest! {
 
     /// The index returns the same owners as a linear search.
     #[test]
-    fn the_index_forgets_nobody(
-        people in prop::collection::vec((template(), "[0-9*]{1,2}"), 1..20),
+    fn index_agrees_with_linear_search(
+        subjects in prop::collection::vec((template(), "[0-9*]{1,2}"), 1..20),
         key in "[sapu]?[:.-]?[0-9*]{0,2}[:.-]?[0-9xz:]{0,3}",
     ) {
-        let patterns: Vec<Pattern> = people.iter().map(|(t, v)| filled(&[*t], v).unwrap().remove(0)).collect();
-        let listed: Vec<(usize, &Pattern)> = patterns.iter().enumerate().collect();
-        let mut found = Index::new(&listed).whose(key.as_bytes());
+        let patterns: Vec<KeyPattern> = subjects.iter().map(|(t, v)| expand(&[*t], v).unwrap().remove(0)).collect();
+        let owned_patterns: Vec<(usize, &KeyPattern)> = patterns.iter().enumerate().collect();
+        let mut found = PatternIndex::new(&owned_patterns).owners(key.as_bytes());
         found.sort_unstable();
         let expected: Vec<usize> = (0..patterns.len()).filter(|i| patterns[*i].matches(key.as_bytes())).collect();
         prop_assert_eq!(found, expected);

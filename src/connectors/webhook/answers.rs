@@ -12,15 +12,15 @@ use domicile_ledger::failure::{TargetError, FailureReason};
 /// One data subject's entry in an erase response.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Erased {
+pub struct EraseEntry {
     id: String,
-    pub state: Erasure,
+    pub state: EraseState,
 }
 
 /// The result of an erasure, as the service reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Erasure {
+pub enum EraseState {
     /// The service had data and has deleted it.
     Erased,
     /// The service had no data.
@@ -34,9 +34,9 @@ pub enum Erasure {
 /// One data subject's entry in a probe response.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Probed {
+pub struct ProbeEntry {
     id: String,
-    pub state: Being,
+    pub state: ProbeState,
     /// The time until which the service's own backups or replicas may retain the data.
     #[serde(default)]
     pub until: Option<Timestamp>,
@@ -45,24 +45,24 @@ pub struct Probed {
 /// Whether the service has data about a data subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Being {
+pub enum ProbeState {
     Gone,
     StillThere,
 }
 
 /// A response entry that refers to one data subject.
-pub trait OfPerson: Clone + DeserializeOwned {
+pub trait ResponseEntry: Clone + DeserializeOwned {
     /// Returns the data subject's ID in the request.
     fn id(&self) -> &str;
 }
 
-impl OfPerson for Erased {
+impl ResponseEntry for EraseEntry {
     fn id(&self) -> &str {
         &self.id
     }
 }
 
-impl OfPerson for Probed {
+impl ResponseEntry for ProbeEntry {
     fn id(&self) -> &str {
         &self.id
     }
@@ -70,63 +70,63 @@ impl OfPerson for Probed {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Answer<S> {
+struct ResponseBody<S> {
     people: Vec<S>,
 }
 
 /// Parses a response and returns its entries in the order of `ids`. Fails unless it has exactly one
 /// entry per ID.
-pub fn understand<S: OfPerson>(ids: &[String], body: &[u8]) -> Result<Vec<S>, TargetError> {
-    let answer: Answer<S> = serde_json::from_slice(body).map_err(|e| {
+pub fn parse_response<S: ResponseEntry>(ids: &[String], body: &[u8]) -> Result<Vec<S>, TargetError> {
+    let response: ResponseBody<S> = serde_json::from_slice(body).map_err(|e| {
         let (line, column) = (e.line(), e.column());
-        odd(&format!(
+        invalid_response(&format!(
             "invalid JSON or unexpected content at line {line}, column {column}"
         ))
     })?;
-    let (said, asked) = (answer.people.len(), ids.len());
-    if said != asked {
-        return Err(odd(&format!(
-            "it has {said} entries in the people array, expected {asked}"
+    let (actual, expected) = (response.people.len(), ids.len());
+    if actual != expected {
+        return Err(invalid_response(&format!(
+            "it has {actual} entries in the people array, expected {expected}"
         )));
     }
-    let of = |id: &String| {
-        let said = answer.people.iter().find(|one| one.id() == id);
-        said.cloned().ok_or_else(|| {
-            odd("an id from the request is missing, and another id is duplicated or unknown")
+    let entry_for = |id: &String| {
+        let actual = response.people.iter().find(|entry| entry.id() == id);
+        actual.cloned().ok_or_else(|| {
+            invalid_response("an id from the request is missing, and another id is duplicated or unknown")
         })
     };
-    ids.iter().map(of).collect()
+    ids.iter().map(entry_for).collect()
 }
 
 /// Returns the failure for a response that violates the webhook contract. A single data subject may
 /// have caused it.
-pub fn odd(what: &str) -> TargetError {
-    let words = format!("invalid webhook response: {what} (see docs/targets/webhook.md)");
-    TargetError::new(FailureReason::Refused, words).mark_maybe_applied()
+pub fn invalid_response(problem: &str) -> TargetError {
+    let message = format!("invalid webhook response: {problem} (see docs/targets/webhook.md)");
+    TargetError::new(FailureReason::Refused, message).mark_maybe_applied()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn probed(body: &str) -> Result<Vec<Being>, TargetError> {
+    fn parse_states(body: &str) -> Result<Vec<ProbeState>, TargetError> {
         let ids = ["1-0".to_owned(), "1-1".to_owned()];
-        let answer = understand::<Probed>(&ids, body.as_bytes());
-        answer.map(|all| all.into_iter().map(|one| one.state).collect())
+        let result = parse_response::<ProbeEntry>(&ids, body.as_bytes());
+        result.map(|entries| entries.into_iter().map(|entry| entry.state).collect())
     }
 
     #[test]
-    fn answers_have_any_order() {
+    fn accepts_entries_in_any_order() {
         let body = r#" {"people": [{"state": "still-there", "id": "1-1"},
             {"id": "1-0", "state": "gone", "until": "2027-01-20T00:00:00+01:00"}]}"#;
-        assert_eq!(probed(body).unwrap(), [Being::Gone, Being::StillThere]);
+        assert_eq!(parse_states(body).unwrap(), [ProbeState::Gone, ProbeState::StillThere]);
     }
 
     #[test]
-    fn whatever_else_is_said_is_no_answer() {
+    fn rejects_responses_that_violate_contract() {
         let gone = |id: &str| format!(r#"{{"id": "{id}", "state": "gone"}}"#);
         let (a, b) = (gone("1-0"), gone("1-1"));
-        for people in [
+        for entries in [
             a.clone(),
             format!("{a}, {a}"),
             format!("{a}, {b}, {b}"),
@@ -139,8 +139,8 @@ mod tests {
             format!(r#"{a}, {{"id": "1-1", "state": "gone", "until": "soon"}}"#),
             format!(r#"{a}, {{"id": "1-1", "state": true}}"#),
         ] {
-            let failure = probed(&format!(r#"{{"people": [{people}]}}"#)).unwrap_err();
-            assert_eq!(failure.reason, FailureReason::Refused, "{people}");
+            let failure = parse_states(&format!(r#"{{"people": [{entries}]}}"#)).unwrap_err();
+            assert_eq!(failure.reason, FailureReason::Refused, "{entries}");
             assert!(!failure.detail.contains("1-"), "{failure}");
         }
         let both = format!("[{a}, {b}]");
@@ -154,8 +154,8 @@ mod tests {
             format!(r#"{{"people": {both}, "error": "none"}}"#),
             format!(r#"{{"people": {both}, "people": {both}}}"#),
         ] {
-            assert!(probed(&body).is_err(), "{body}");
+            assert!(parse_states(&body).is_err(), "{body}");
         }
-        assert!(probed(&format!(r#"{{"people": {both}}}"#)).is_ok());
+        assert!(parse_states(&format!(r#"{{"people": {both}}}"#)).is_ok());
     }
 }

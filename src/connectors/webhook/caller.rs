@@ -9,8 +9,8 @@ use reqwest::header::CONTENT_TYPE;
 use reqwest::{RequestBuilder, StatusCode, Url};
 use tokio::sync::Mutex;
 
-use super::answers::{OfPerson, understand};
-use super::message::{Keys, Message, Person, Unanswered};
+use super::answers::{ResponseEntry, parse_response};
+use super::message::{SigningKeys, WebhookMessage, SubjectIdentifiers, PendingMessages};
 use domicile_api::rights_targets::files;
 use domicile_buckets::http::HttpClient;
 use domicile_erasure::connector::ConnectorLimits;
@@ -27,66 +27,66 @@ pub struct Endpoint<'a> {
 
 /// The connections to a service, and the requests that have not received a valid response.
 #[derive(Default)]
-pub struct Caller {
+pub struct WebhookClient {
     /// The HTTP client and the CA bundle with which it was built.
-    kept: Mutex<Option<(Option<Vec<u8>>, HttpClient)>>,
-    unanswered: Unanswered,
+    cached_http: Mutex<Option<(Option<Vec<u8>>, HttpClient)>>,
+    pending: PendingMessages,
 }
 
-impl Caller {
+impl WebhookClient {
     /// Builds a signed request. The signing key is read every time, because it can be rotated.
-    async fn write(
+    async fn build_request(
         &self,
         credentials: &Path,
         limits: &ConnectorLimits,
-        to: Endpoint<'_>,
-        message: &Message,
+        endpoint: Endpoint<'_>,
+        message: &WebhookMessage,
     ) -> Result<(HttpClient, RequestBuilder), TargetError> {
-        let keys = Keys::parse(&read_secret(credentials, files::SIGNING_KEY)?)?;
+        let keys = SigningKeys::parse(&read_secret(credentials, files::SIGNING_KEY)?)?;
         let ca = read_ca_bundle(credentials)?;
-        let url = Url::parse(to.url).map_err(|_| {
+        let url = Url::parse(endpoint.url).map_err(|_| {
             TargetError::new(
                 FailureReason::Missing,
-                format!("the webhook's {} is not a valid URL", to.field),
+                format!("the webhook's {} is not a valid URL", endpoint.field),
             )
         })?;
-        let mut kept = self.kept.lock().await;
-        let http = match &*kept {
-            Some((of, http)) if *of == ca => http.clone(),
+        let mut cached = self.cached_http.lock().await;
+        let http = match &*cached {
+            Some((cached_ca, http)) if *cached_ca == ca => http.clone(),
             _ => {
                 let http = HttpClient::new(ca.as_deref(), limits.connect, limits.response)?;
-                *kept = Some((ca, http.clone()));
+                *cached = Some((ca, http.clone()));
                 http
             }
         };
-        let at = Timestamp::now().as_second().to_string();
+        let timestamp = Timestamp::now().as_second().to_string();
         let request = http
             .client()
             .post(url)
             .header(CONTENT_TYPE, "application/json")
             .header("webhook-id", &message.id)
-            .header("webhook-timestamp", &at)
-            .header("webhook-signature", keys.sign(message, &at))
+            .header("webhook-timestamp", &timestamp)
+            .header("webhook-signature", keys.sign(message, &timestamp))
             .body(message.body.clone());
         Ok((http, request))
     }
 
     /// Sends one request for these data subjects and returns the service's entry for each.
-    pub async fn ask<S: OfPerson>(
+    pub async fn call<S: ResponseEntry>(
         &self,
         credentials: &Path,
         limits: &ConnectorLimits,
-        to: Endpoint<'_>,
-        people: &[&Person<'_>],
+        endpoint: Endpoint<'_>,
+        subjects: &[&SubjectIdentifiers<'_>],
     ) -> Result<Vec<S>, TargetError> {
-        let (number, asked) = self.unanswered.number(to.url, people);
-        let message = Message::new(number, people);
-        let (http, request) = self.write(credentials, limits, to, &message).await?;
+        let (message_id, digest) = self.pending.message_id(endpoint.url, subjects);
+        let message = WebhookMessage::new(message_id, subjects);
+        let (http, request) = self.build_request(credentials, limits, endpoint, &message).await?;
         let reply = http.send(request).await?;
-        understood(reply.status, to.field)?;
-        let said = understand(&message.ids, &reply.body)?;
-        self.unanswered.answered(&asked);
-        Ok(said)
+        check_status(reply.status, endpoint.field)?;
+        let entries = parse_response(&message.subject_ids, &reply.body)?;
+        self.pending.complete(&digest);
+        Ok(entries)
     }
 
     /// Requests the export of one data subject and returns the response stream.
@@ -94,24 +94,24 @@ impl Caller {
         &self,
         credentials: &Path,
         limits: &ConnectorLimits,
-        to: Endpoint<'_>,
-        person: &Person<'_>,
+        endpoint: Endpoint<'_>,
+        subject: &SubjectIdentifiers<'_>,
     ) -> Result<domicile_buckets::http::StreamingResponse, TargetError> {
-        let (number, asked) = self.unanswered.number(to.url, &[person]);
+        let (message_id, digest) = self.pending.message_id(endpoint.url, &[subject]);
         // An export is safe to repeat, so a retry needs no stable message ID.
-        self.unanswered.answered(&asked);
-        let message = Message::new(number, &[person]);
-        let (http, request) = self.write(credentials, limits, to, &message).await?;
+        self.pending.complete(&digest);
+        let message = WebhookMessage::new(message_id, &[subject]);
+        let (http, request) = self.build_request(credentials, limits, endpoint, &message).await?;
         let stream = http.send_streaming(request).await?;
-        understood(stream.status, to.field)?;
+        check_status(stream.status, endpoint.field)?;
         Ok(stream)
     }
 }
 
 /// Converts an unsuccessful HTTP status to a failure.
-fn understood(status: StatusCode, field: &str) -> Result<(), TargetError> {
+fn check_status(status: StatusCode, field: &str) -> Result<(), TargetError> {
     let code = status.as_u16();
-    let (reason, words) = match status {
+    let (reason, message) = match status {
         _ if status.is_success() => return Ok(()),
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => (
             FailureReason::Credentials,
@@ -160,9 +160,9 @@ fn understood(status: StatusCode, field: &str) -> Result<(), TargetError> {
             ),
         ),
     };
-    let failure = TargetError::new(reason, words);
-    let refused = matches!(reason, FailureReason::Credentials | FailureReason::Missing);
-    Err(if refused {
+    let failure = TargetError::new(reason, message);
+    let not_processed = matches!(reason, FailureReason::Credentials | FailureReason::Missing);
+    Err(if not_processed {
         failure
     } else {
         failure.mark_maybe_applied()

@@ -10,18 +10,18 @@ use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::answers::odd;
+use super::answers::invalid_response;
 use domicile_buckets::http::StreamingResponse;
 use domicile_erasure::export::ExportWriter;
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::Evidence;
 
-const MOST_BYTES: usize = 1 << 20;
+const MAX_LINE_BYTES: usize = 1 << 20;
 
 /// One line of an export. The fields that are present determine its type.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Line {
+struct ExportLine {
     collection: Option<String>,
     record: Option<Map<String, Value>>,
     file: Option<String>,
@@ -30,20 +30,20 @@ struct Line {
 }
 
 /// Forwards the lines of an export response to a writer.
-pub struct Lines<'a> {
-    to: &'a mut dyn ExportWriter,
+pub struct ExportReader<'a> {
+    writer: &'a mut dyn ExportWriter,
     /// The file to which the previous line belonged.
-    file: Option<String>,
+    current_file: Option<String>,
     records: u64,
     files: u64,
     ended: bool,
 }
 
-impl<'a> Lines<'a> {
-    pub fn new(to: &'a mut dyn ExportWriter) -> Self {
+impl<'a> ExportReader<'a> {
+    pub fn new(writer: &'a mut dyn ExportWriter) -> Self {
         Self {
-            to,
-            file: None,
+            writer,
+            current_file: None,
             records: 0,
             files: 0,
             ended: false,
@@ -51,70 +51,70 @@ impl<'a> Lines<'a> {
     }
 
     /// Forwards the whole response. `timeout` limits the total time spent waiting for the service.
-    pub async fn all(mut self, mut from: StreamingResponse, patience: Duration) -> Result<Evidence, TargetError> {
-        let (mut rest, mut waited) = (Vec::new(), Duration::ZERO);
+    pub async fn forward(mut self, mut response: StreamingResponse, timeout: Duration) -> Result<Evidence, TargetError> {
+        let (mut line, mut waited) = (Vec::new(), Duration::ZERO);
         loop {
-            let begun = Instant::now();
-            let Some(bytes) = from.next_chunk().await? else {
+            let started_at = Instant::now();
+            let Some(bytes) = response.next_chunk().await? else {
                 break;
             };
-            waited += begun.elapsed();
-            if waited > patience {
-                let words = format!(
+            waited += started_at.elapsed();
+            if waited > timeout {
+                let message = format!(
                     "timed out after {}s waiting for the webhook at exportURL to finish the \
                     export",
-                    patience.as_secs()
+                    timeout.as_secs()
                 );
-                return Err(TargetError::new(FailureReason::Timeout, words));
+                return Err(TargetError::new(FailureReason::Timeout, message));
             }
-            for piece in bytes.split_inclusive(|b| *b == b'\n') {
-                if rest.len() + piece.len() > MOST_BYTES {
-                    return Err(odd("a line of the export exceeds 1 MiB"));
+            for fragment in bytes.split_inclusive(|b| *b == b'\n') {
+                if line.len() + fragment.len() > MAX_LINE_BYTES {
+                    return Err(invalid_response("a line of the export exceeds 1 MiB"));
                 }
-                rest.extend_from_slice(piece);
-                if piece.ends_with(b"\n") {
-                    self.take(&rest).await?;
-                    rest.clear();
+                line.extend_from_slice(fragment);
+                if fragment.ends_with(b"\n") {
+                    self.process_line(&line).await?;
+                    line.clear();
                 }
             }
         }
-        self.take(&rest).await?;
+        self.process_line(&line).await?;
         if !self.ended {
-            return Err(odd(
+            return Err(invalid_response(
                 r#"the export is truncated: its last line is not {"end": true}"#,
             ));
         }
-        let mut said = Map::new();
+        let mut evidence = Map::new();
         let found = self.records + self.files > 0;
-        said.insert(Evidence::FOUND.into(), json!(found));
-        said.insert("records".into(), json!(self.records));
-        said.insert("files".into(), json!(self.files));
-        Ok(Evidence(said))
+        evidence.insert(Evidence::FOUND.into(), json!(found));
+        evidence.insert("records".into(), json!(self.records));
+        evidence.insert("files".into(), json!(self.files));
+        Ok(Evidence(evidence))
     }
 
-    async fn take(&mut self, line: &[u8]) -> Result<(), TargetError> {
+    async fn process_line(&mut self, line: &[u8]) -> Result<(), TargetError> {
         if line.trim_ascii().is_empty() {
             return Ok(());
         }
-        let unknown =
-            || odd("a line of the export is not a record, a file chunk or the end marker");
-        let line: Line = serde_json::from_slice(line).map_err(|_| unknown())?;
+        let invalid_line =
+            || invalid_response("a line of the export is not a record, a file chunk or the end marker");
+        let line: ExportLine = serde_json::from_slice(line).map_err(|_| invalid_line())?;
         if self.ended {
-            return Err(odd("the export continues after the end marker"));
+            return Err(invalid_response("the export continues after the end marker"));
         }
         match line {
-            Line {
+            ExportLine {
                 collection: Some(collection),
                 record: Some(record),
                 file: None,
                 base64: None,
                 end: None,
             } => {
-                self.file = None;
+                self.current_file = None;
                 self.records += 1;
-                self.to.write_record(&collection, &Value::Object(record)).await
+                self.writer.write_record(&collection, &Value::Object(record)).await
             }
-            Line {
+            ExportLine {
                 collection: None,
                 record: None,
                 file: Some(file),
@@ -123,15 +123,15 @@ impl<'a> Lines<'a> {
             } => {
                 let bytes = STANDARD
                     .decode(bytes)
-                    .map_err(|_| odd("a file chunk of the export is not valid base64"))?;
-                if self.file.as_ref() != Some(&file) {
-                    self.to.start_file(&file).await?;
+                    .map_err(|_| invalid_response("a file chunk of the export is not valid base64"))?;
+                if self.current_file.as_ref() != Some(&file) {
+                    self.writer.start_file(&file).await?;
                     self.files += 1;
-                    self.file = Some(file);
+                    self.current_file = Some(file);
                 }
-                self.to.write_bytes(&bytes).await
+                self.writer.write_bytes(&bytes).await
             }
-            Line {
+            ExportLine {
                 collection: None,
                 record: None,
                 file: None,
@@ -141,7 +141,7 @@ impl<'a> Lines<'a> {
                 self.ended = true;
                 Ok(())
             }
-            _ => Err(unknown()),
+            _ => Err(invalid_line()),
         }
     }
 }

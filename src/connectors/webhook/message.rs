@@ -18,81 +18,81 @@ use uuid::Uuid;
 use domicile_erasure::needs::required_value;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
-const KEY_BEGINS: &str = "whsec_";
+const KEY_PREFIX: &str = "whsec_";
 /// Shorter keys could be guessed.
-const SHORTEST_KEY: usize = 24;
+const MIN_KEY_BYTES: usize = 24;
 /// Maximum number of remembered messages. A retry of a forgotten message gets a new ID.
-const MOST_UNANSWERED: usize = 256;
+const MAX_PENDING_MESSAGES: usize = 256;
 
 /// The identifiers that are sent for one data subject: those that the workflow lists, each with all
 /// its values.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct Person<'a>(BTreeMap<&'a str, &'a [String]>);
+pub struct SubjectIdentifiers<'a>(BTreeMap<&'a str, &'a [String]>);
 
-impl<'a> Person<'a> {
+impl<'a> SubjectIdentifiers<'a> {
     /// Selects the identifiers in `names`. Fails if one is missing.
     pub fn new(names: &'a [String], identifiers: &'a Identifiers) -> Result<Self, TargetError> {
-        let all = names.iter().map(|name| {
+        let selected = names.iter().map(|name| {
             required_value(identifiers, name)?;
             Ok((name.as_str(), identifiers.values(name)))
         });
-        Ok(Self(all.collect::<Result<_, TargetError>>()?))
+        Ok(Self(selected.collect::<Result<_, TargetError>>()?))
     }
 }
 
 #[derive(Serialize)]
-struct Body<'a> {
-    people: Vec<Entry<'a>>,
+struct RequestBody<'a> {
+    people: Vec<RequestEntry<'a>>,
 }
 
 #[derive(Serialize)]
-struct Entry<'a> {
+struct RequestEntry<'a> {
     id: &'a str,
-    identifiers: &'a Person<'a>,
+    identifiers: &'a SubjectIdentifiers<'a>,
 }
 
 /// A request to a webhook service.
-pub struct Message {
+pub struct WebhookMessage {
     /// The `webhook-id`, which stays the same across retries.
     pub id: String,
     /// The ID of each data subject in this message, in order.
-    pub ids: Vec<String>,
+    pub subject_ids: Vec<String>,
     /// The JSON body.
     pub body: Vec<u8>,
 }
 
-impl Message {
+impl WebhookMessage {
     /// Builds the message for these data subjects.
     #[must_use]
-    pub fn new(number: Uuid, people: &[&Person<'_>]) -> Self {
-        let number = number.simple();
-        let ids: Vec<String> = (0..people.len())
-            .map(|place| format!("{number}-{place}"))
+    pub fn new(message_id: Uuid, subjects: &[&SubjectIdentifiers<'_>]) -> Self {
+        let message_id = message_id.simple();
+        let subject_ids: Vec<String> = (0..subjects.len())
+            .map(|position| format!("{message_id}-{position}"))
             .collect();
-        let entries = ids.iter().zip(people);
-        let people = entries.map(|(id, identifiers)| Entry { id, identifiers });
-        let body = Body {
-            people: people.collect(),
+        let entries = subject_ids.iter().zip(subjects);
+        let subjects = entries.map(|(id, identifiers)| RequestEntry { id, identifiers });
+        let body = RequestBody {
+            people: subjects.collect(),
         };
         Self {
-            id: format!("msg_{number}"),
+            id: format!("msg_{message_id}"),
             // Serializing strings and lists of strings cannot fail.
             body: serde_json::to_vec(&body).unwrap_or_default(),
-            ids,
+            subject_ids,
         }
     }
 }
 
 /// The keys that sign requests. There are several during a key rotation.
-pub struct Keys(Vec<hmac::Key>);
+pub struct SigningKeys(Vec<hmac::Key>);
 
-impl Keys {
+impl SigningKeys {
     /// Parses one key per line. Fails if a key is invalid or there is none.
     pub fn parse(text: &str) -> Result<Self, TargetError> {
         let lines = text.lines().map(str::trim).filter(|l| !l.is_empty());
         let keys = lines.map(|line| {
-            let bytes = STANDARD.decode(line.strip_prefix(KEY_BEGINS)?).ok()?;
-            (bytes.len() >= SHORTEST_KEY).then(|| hmac::Key::new(hmac::HMAC_SHA256, &bytes))
+            let bytes = STANDARD.decode(line.strip_prefix(KEY_PREFIX)?).ok()?;
+            (bytes.len() >= MIN_KEY_BYTES).then(|| hmac::Key::new(hmac::HMAC_SHA256, &bytes))
         });
         let keys: Option<Vec<hmac::Key>> = keys.collect();
         match keys {
@@ -107,9 +107,9 @@ impl Keys {
 
     /// Returns the value of the `webhook-signature` header.
     #[must_use]
-    pub fn sign(&self, message: &Message, timestamp: &str) -> String {
-        let before = format!("{}.{timestamp}.", message.id);
-        let signed = [before.as_bytes(), &message.body].concat();
+    pub fn sign(&self, message: &WebhookMessage, timestamp: &str) -> String {
+        let prefix = format!("{}.{timestamp}.", message.id);
+        let signed = [prefix.as_bytes(), &message.body].concat();
         let signatures = self.0.iter().map(|key| {
             let signature = hmac::sign(key, &signed);
             format!("v1,{}", STANDARD.encode(signature))
@@ -121,25 +121,25 @@ impl Keys {
 /// The IDs of messages without a valid response, keyed by a digest of the request, so that a retry
 /// reuses the ID.
 #[derive(Default)]
-pub struct Unanswered(Mutex<HashMap<Vec<u8>, Uuid>>);
+pub struct PendingMessages(Mutex<HashMap<Vec<u8>, Uuid>>);
 
-impl Unanswered {
+impl PendingMessages {
     /// Returns the message ID for this request, and the digest under which it is remembered.
-    pub fn number(&self, url: &str, people: &[&Person<'_>]) -> (Uuid, Vec<u8>) {
-        let asked = serde_json::to_vec(&(url, people)).unwrap_or_default();
-        let asked = digest::digest(&digest::SHA256, &asked).as_ref().to_vec();
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if all.len() >= MOST_UNANSWERED && !all.contains_key(&asked) {
-            all.clear();
+    pub fn message_id(&self, url: &str, subjects: &[&SubjectIdentifiers<'_>]) -> (Uuid, Vec<u8>) {
+        let request_digest = serde_json::to_vec(&(url, subjects)).unwrap_or_default();
+        let request_digest = digest::digest(&digest::SHA256, &request_digest).as_ref().to_vec();
+        let mut pending = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if pending.len() >= MAX_PENDING_MESSAGES && !pending.contains_key(&request_digest) {
+            pending.clear();
         }
-        let number = *all.entry(asked.clone()).or_insert_with(Uuid::now_v7);
-        (number, asked)
+        let message_id = *pending.entry(request_digest.clone()).or_insert_with(Uuid::now_v7);
+        (message_id, request_digest)
     }
 
     /// Forgets a message, so that an identical request later gets a new ID.
-    pub fn answered(&self, asked: &[u8]) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.remove(asked);
+    pub fn complete(&self, request_digest: &[u8]) {
+        let mut pending = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        pending.remove(request_digest);
     }
 }
 
@@ -149,23 +149,23 @@ mod tests {
 
     /// The expected signature was computed with Python's `hmac`.
     #[test]
-    fn signatures_are_those_of_standard_webhooks() {
-        let message = Message {
+    fn signature_follows_standard_webhooks() {
+        let message = WebhookMessage {
             id: "msg_1".into(),
-            ids: Vec::new(),
+            subject_ids: Vec::new(),
             body: br#"{"people":[]}"#.to_vec(),
         };
         let key = "whsec_dGhpcnR5LXR3byBieXRlcywgbm90IHJhbmRvbSBvbmVz";
         let signature = "v1,fGg25uxA4nybI9fGFCIgEJ8eiJwlPU+LL4Pe2jld4D0=";
-        let keys = Keys::parse(key).unwrap();
+        let keys = SigningKeys::parse(key).unwrap();
         assert_eq!(keys.sign(&message, "1790000000"), signature);
-        let keys = Keys::parse(&format!("{key}\n\n {key}\n")).unwrap();
+        let keys = SigningKeys::parse(&format!("{key}\n\n {key}\n")).unwrap();
         let both = format!("{signature} {signature}");
         assert_eq!(keys.sign(&message, "1790000000"), both);
     }
 
     #[test]
-    fn a_key_is_random_and_long() {
+    fn rejects_malformed_or_short_keys() {
         for bad in [
             "",
             "secret",
@@ -175,35 +175,35 @@ mod tests {
             "dGhpcnR5LXR3byBieXRlcywgbm90IHJhbmRvbSBvbmVz",
             "whsec_dGhpcnR5LXR3byBieXRlcywgbm90IHJhbmRvbSBvbmVz\nx",
         ] {
-            let failure = Keys::parse(bad).err().unwrap();
+            let failure = SigningKeys::parse(bad).err().unwrap();
             assert_eq!(failure.reason, FailureReason::Credentials);
         }
     }
 
     #[test]
-    fn only_what_is_listed_is_sent() {
-        let person = [("email", "a"), ("email", "b"), ("id", "7")];
-        let identifiers: Identifiers = person.into_iter().collect();
+    fn sends_only_listed_identifiers() {
+        let subject = [("email", "a"), ("email", "b"), ("id", "7")];
+        let identifiers: Identifiers = subject.into_iter().collect();
         let names = ["email".to_owned()];
-        let person = Person::new(&names, &identifiers).unwrap();
-        let message = Message::new(Uuid::nil(), &[&person]);
+        let subject = SubjectIdentifiers::new(&names, &identifiers).unwrap();
+        let message = WebhookMessage::new(Uuid::nil(), &[&subject]);
         let body: serde_json::Value = serde_json::from_slice(&message.body).unwrap();
-        let entry = serde_json::json!({"id": message.ids[0], "identifiers": {"email": ["a", "b"]}});
+        let entry = serde_json::json!({"id": message.subject_ids[0], "identifiers": {"email": ["a", "b"]}});
         assert_eq!(body, serde_json::json!({"people": [entry]}));
-        let lacking = Person::new(&names, &Identifiers::default()).unwrap_err();
-        assert_eq!(lacking.reason, FailureReason::Identifier);
+        let failure = SubjectIdentifiers::new(&names, &Identifiers::default()).unwrap_err();
+        assert_eq!(failure.reason, FailureReason::Identifier);
     }
 
     #[test]
-    fn a_message_is_the_same_until_it_is_answered() {
+    fn reuses_message_id_until_completed() {
         let identifiers: Identifiers = [("email", "a")].into_iter().collect();
         let names = ["email".to_owned()];
-        let person = Person::new(&names, &identifiers).unwrap();
-        let unanswered = Unanswered::default();
-        let (first, asked) = unanswered.number("https://a", &[&person]);
-        assert_eq!(unanswered.number("https://a", &[&person]).0, first);
-        assert_ne!(unanswered.number("https://b", &[&person]).0, first);
-        unanswered.answered(&asked);
-        assert_ne!(unanswered.number("https://a", &[&person]).0, first);
+        let subject = SubjectIdentifiers::new(&names, &identifiers).unwrap();
+        let pending = PendingMessages::default();
+        let (first, request_digest) = pending.message_id("https://a", &[&subject]);
+        assert_eq!(pending.message_id("https://a", &[&subject]).0, first);
+        assert_ne!(pending.message_id("https://b", &[&subject]).0, first);
+        pending.complete(&request_digest);
+        assert_ne!(pending.message_id("https://a", &[&subject]).0, first);
     }
 }

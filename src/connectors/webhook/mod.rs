@@ -18,10 +18,10 @@ use futures::future::BoxFuture;
 use jiff::Timestamp;
 use serde_json::{Map, json};
 
-use self::answers::{Being, Erased, Erasure, OfPerson, Probed};
-use self::caller::{Caller, Endpoint};
-use self::exporting::Lines;
-use self::message::Person;
+use self::answers::{ProbeState, EraseEntry, EraseState, ResponseEntry, ProbeEntry};
+use self::caller::{WebhookClient, Endpoint};
+use self::exporting::ExportReader;
+use self::message::SubjectIdentifiers;
 use domicile_erasure::connector::{
     SubjectResults, Connector, ConnectorLimits, Presence, Residue, Subject, declared_residue, residue_or_default,
 };
@@ -30,7 +30,7 @@ use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::{Evidence, Finding, Severity};
 use domicile_ledger::workflow_file::{Service, Target};
 
-const MOST_PEOPLE: usize = 100;
+const MAX_SUBJECTS_PER_MESSAGE: usize = 100;
 
 /// The connector for one webhook service.
 pub struct Webhook {
@@ -39,8 +39,8 @@ pub struct Webhook {
     credentials: PathBuf,
     residue: Option<Residue>,
     limits: ConnectorLimits,
-    eraser: Caller,
-    prober: Caller,
+    erase_client: WebhookClient,
+    probe_client: WebhookClient,
 }
 
 impl Webhook {
@@ -64,96 +64,96 @@ impl Webhook {
                 response: Duration::from_secs(seconds),
                 ..limits
             },
-            eraser: Caller::default(),
-            prober: Caller::default(),
+            erase_client: WebhookClient::default(),
+            probe_client: WebhookClient::default(),
         })
     }
 
-    fn eraser(&self) -> (&Caller, Endpoint<'_>) {
+    fn erase_endpoint(&self) -> (&WebhookClient, Endpoint<'_>) {
         let (field, url) = ("eraseURL", &self.service.erase_url);
-        (&self.eraser, Endpoint { field, url })
+        (&self.erase_client, Endpoint { field, url })
     }
 
-    fn prober(&self) -> (&Caller, Endpoint<'_>) {
+    fn probe_endpoint(&self) -> (&WebhookClient, Endpoint<'_>) {
         let (field, url) = ("probeURL", &self.service.probe_url);
-        (&self.prober, Endpoint { field, url })
+        (&self.probe_client, Endpoint { field, url })
     }
 
     /// Calls the endpoint for all data subjects, in as many messages as needed, and returns one
     /// result per data subject.
-    async fn ask<S: OfPerson>(
+    async fn call_in_batches<S: ResponseEntry>(
         &self,
-        (caller, endpoint): (&Caller, Endpoint<'_>),
+        (client, endpoint): (&WebhookClient, Endpoint<'_>),
         subjects: &[Subject<'_>],
     ) -> Result<SubjectResults<S>, TargetError> {
         let names = &self.service.identifiers;
-        let people = subjects.iter().map(|s| Person::new(names, s.identifiers));
-        let people: Vec<Result<Person<'_>, TargetError>> = people.collect();
+        let batch = subjects.iter().map(|s| SubjectIdentifiers::new(names, s.identifiers));
+        let batch: Vec<Result<SubjectIdentifiers<'_>, TargetError>> = batch.collect();
         // Send duplicates only once.
-        let different: BTreeSet<&Person<'_>> = people.iter().flatten().collect();
-        let different: Vec<&Person<'_>> = different.into_iter().collect();
-        let mut said: BTreeMap<&Person<'_>, S> = BTreeMap::new();
-        let mut end = None;
-        let begun = Instant::now();
-        for some in different.chunks(MOST_PEOPLE) {
-            if begun.elapsed() > self.limits.operation {
-                let words = format!(
+        let unique: BTreeSet<&SubjectIdentifiers<'_>> = batch.iter().flatten().collect();
+        let unique: Vec<&SubjectIdentifiers<'_>> = unique.into_iter().collect();
+        let mut entries: BTreeMap<&SubjectIdentifiers<'_>, S> = BTreeMap::new();
+        let mut abort_cause = None;
+        let started_at = Instant::now();
+        for chunk in unique.chunks(MAX_SUBJECTS_PER_MESSAGE) {
+            if started_at.elapsed() > self.limits.operation {
+                let message = format!(
                     "timed out after {}s before all data subjects of the batch were sent to the webhook",
                     self.limits.operation.as_secs()
                 );
-                end = Some(TargetError::new(FailureReason::Timeout, words));
+                abort_cause = Some(TargetError::new(FailureReason::Timeout, message));
                 break;
             }
-            let answer = caller.ask(&self.credentials, &self.limits, endpoint, some);
-            match answer.await {
-                Ok(answer) => said.extend(some.iter().copied().zip(answer)),
-                Err(failure) if said.is_empty() => return Err(failure),
+            let response = client.call(&self.credentials, &self.limits, endpoint, chunk);
+            match response.await {
+                Ok(response) => entries.extend(chunk.iter().copied().zip(response)),
+                Err(failure) if entries.is_empty() => return Err(failure),
                 Err(failure) => {
-                    end = Some(failure);
+                    abort_cause = Some(failure);
                     break;
                 }
             }
         }
-        let unasked = || {
-            let words = "the webhook was not called for this data subject";
-            TargetError::new(FailureReason::Protocol, words)
+        let not_called = || {
+            let message = "the webhook was not called for this data subject";
+            TargetError::new(FailureReason::Protocol, message)
         };
-        let answers = people.iter().map(|person| {
-            let person = person.as_ref().map_err(Clone::clone)?;
-            let said = said.get(person).cloned();
-            said.ok_or_else(|| end.clone().unwrap_or_else(unasked))
+        let results = batch.iter().map(|member| {
+            let member = member.as_ref().map_err(Clone::clone)?;
+            let entries = entries.get(member).cloned();
+            entries.ok_or_else(|| abort_cause.clone().unwrap_or_else(not_called))
         });
-        Ok(answers.collect())
+        Ok(results.collect())
     }
 
-    async fn erase_all(&self, subjects: &[Subject<'_>]) -> Result<SubjectResults<Evidence>, TargetError> {
-        let answers = self.ask::<Erased>(self.eraser(), subjects).await?;
-        let evidence = answers.into_iter().map(|answer| {
-            let found = match answer?.state {
-                Erasure::Erased => Some(true),
-                Erasure::NotFound => Some(false),
-                Erasure::Started => None,
-                Erasure::Refused => {
-                    let words = "the webhook refused to erase this data subject (state: refused); check the service's logs";
-                    return Err(TargetError::new(FailureReason::Refused, words));
+    async fn erase_batch(&self, subjects: &[Subject<'_>]) -> Result<SubjectResults<Evidence>, TargetError> {
+        let results = self.call_in_batches::<EraseEntry>(self.erase_endpoint(), subjects).await?;
+        let evidence = results.into_iter().map(|entry| {
+            let found = match entry?.state {
+                EraseState::Erased => Some(true),
+                EraseState::NotFound => Some(false),
+                EraseState::Started => None,
+                EraseState::Refused => {
+                    let message = "the webhook refused to erase this data subject (state: refused); check the service's logs";
+                    return Err(TargetError::new(FailureReason::Refused, message));
                 }
             };
-            let mut said = Map::new();
-            said.extend(found.map(|found| (Evidence::FOUND.into(), json!(found))));
-            said.insert("answeredAt".into(), json!(Timestamp::now()));
-            Ok(Evidence(said))
+            let mut details = Map::new();
+            details.extend(found.map(|found| (Evidence::FOUND.into(), json!(found))));
+            details.insert("answeredAt".into(), json!(Timestamp::now()));
+            Ok(Evidence(details))
         });
         Ok(evidence.collect())
     }
 
-    async fn probe_all(&self, subjects: &[Subject<'_>]) -> Result<SubjectResults<Presence>, TargetError> {
-        let answers = self.ask::<Probed>(self.prober(), subjects).await?;
+    async fn probe_batch(&self, subjects: &[Subject<'_>]) -> Result<SubjectResults<Presence>, TargetError> {
+        let results = self.call_in_batches::<ProbeEntry>(self.probe_endpoint(), subjects).await?;
         let now = Timestamp::now();
-        let presences = answers.into_iter().map(|answer| {
-            let answer = answer?;
-            Ok(match answer.state {
-                Being::Gone => self.absent(answer.until, now),
-                Being::StillThere => Presence::Present,
+        let presences = results.into_iter().map(|entry| {
+            let entry = entry?;
+            Ok(match entry.state {
+                ProbeState::Gone => self.absent_presence(entry.until, now),
+                ProbeState::StillThere => Presence::Present,
             })
         });
         Ok(presences.collect())
@@ -161,52 +161,52 @@ impl Webhook {
 
     /// Returns the probe result for a data subject whom the service reports as gone. An `until` in
     /// the past means that the service retains no backup.
-    fn absent(&self, until: Option<Timestamp>, now: Timestamp) -> Presence {
-        let mut said = Map::new();
-        said.insert("readAt".into(), json!(now));
-        said.insert("readFrom".into(), json!("the service's probeURL"));
-        let own = self.residue.map(|residue| residue.expires_at(now));
+    fn absent_presence(&self, until: Option<Timestamp>, now: Timestamp) -> Presence {
+        let mut evidence = Map::new();
+        evidence.insert("readAt".into(), json!(now));
+        evidence.insert("readFrom".into(), json!("the service's probeURL"));
+        let configured = self.residue.map(|residue| residue.expires_at(now));
         let bounded = match until {
-            Some(until) => own.max(Some(until)).filter(|until| *until > now),
-            None => Some(residue_or_default(self.residue, &mut said).expires_at(now)),
+            Some(until) => configured.max(Some(until)).filter(|until| *until > now),
+            None => Some(residue_or_default(self.residue, &mut evidence).expires_at(now)),
         };
         Presence::Absent {
-            evidence: Evidence(said),
+            evidence: Evidence(evidence),
             residue_until: bounded,
         }
     }
 
-    async fn hand_on(
+    async fn export_subject(
         &self,
         subject: Subject<'_>,
-        to: &mut dyn ExportWriter,
+        writer: &mut dyn ExportWriter,
     ) -> Result<Evidence, TargetError> {
         let Some(url) = &self.service.export_url else {
-            let words = "failed to export from the webhook target: exportURL is not set. Set it to an endpoint that implements \
+            let message = "failed to export from the webhook target: exportURL is not set. Set it to an endpoint that implements \
                 docs/targets/webhook.md, or export the data from the service manually";
-            return Err(TargetError::new(FailureReason::Refused, words));
+            return Err(TargetError::new(FailureReason::Refused, message));
         };
-        let person = Person::new(&self.service.identifiers, subject.identifiers)?;
+        let identifiers = SubjectIdentifiers::new(&self.service.identifiers, subject.identifiers)?;
         let endpoint = Endpoint {
             field: "exportURL",
             url,
         };
-        let asking = self
-            .prober
-            .export(&self.credentials, &self.limits, endpoint, &person);
-        let lines = Lines::new(to);
-        lines.all(asking.await?, self.limits.operation).await
+        let request = self
+            .probe_client
+            .export(&self.credentials, &self.limits, endpoint, &identifiers);
+        let reader = ExportReader::new(writer);
+        reader.forward(request.await?, self.limits.operation).await
     }
 
     /// Sends empty erase and probe requests to check that the service is reachable, accepts the
     /// signing key and responds correctly.
-    async fn try_out(&self) -> Result<Vec<Finding>, TargetError> {
+    async fn check_target(&self) -> Result<Vec<Finding>, TargetError> {
         let (credentials, limits) = (&self.credentials, &self.limits);
-        let (eraser, endpoint) = self.eraser();
-        let erasing = eraser.ask::<Erased>(credentials, limits, endpoint, &[]);
-        let (prober, endpoint) = self.prober();
-        let probing = prober.ask::<Probed>(credentials, limits, endpoint, &[]);
-        let (erased, probed) = tokio::join!(erasing, probing);
+        let (erase_client, endpoint) = self.erase_endpoint();
+        let erase_request = erase_client.call::<EraseEntry>(credentials, limits, endpoint, &[]);
+        let (probe_client, endpoint) = self.probe_endpoint();
+        let probe_request = probe_client.call::<ProbeEntry>(credentials, limits, endpoint, &[]);
+        let (erased, probed) = tokio::join!(erase_request, probe_request);
         let mut findings = Vec::new();
         for failure in [erased.err(), probed.err()].into_iter().flatten() {
             match failure.reason {
@@ -225,7 +225,7 @@ impl Connector for Webhook {
         &'a self,
         subjects: &'a [Subject<'a>],
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-        self.erase_all(subjects).boxed()
+        self.erase_batch(subjects).boxed()
     }
 
     fn probe<'a>(
@@ -233,19 +233,19 @@ impl Connector for Webhook {
         subjects: &'a [Subject<'a>],
         _: &'a [Evidence],
     ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
-        self.probe_all(subjects).boxed()
+        self.probe_batch(subjects).boxed()
     }
 
     fn export<'a>(
         &'a self,
         subject: Subject<'a>,
-        to: &'a mut dyn ExportWriter,
+        writer: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
-        self.hand_on(subject, to).boxed()
+        self.export_subject(subject, writer).boxed()
     }
 
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
-        self.try_out().boxed()
+        self.check_target().boxed()
     }
 
     fn residue(&self) -> Option<Residue> {

@@ -25,18 +25,18 @@ use domicile_ledger::model::{Evidence, Finding, Severity};
 use domicile_ledger::workflow_file::Target;
 
 /// A connector whose exports are filtered.
-pub struct Withholding {
+pub struct WithholdingConnector {
     inner: Box<dyn Connector>,
     layout: Layout,
     entries: Vec<String>,
 }
 
-impl Withholding {
+impl WithholdingConnector {
     /// Wraps the connector of `target`.
     pub fn new(inner: Box<dyn Connector>, target: &Target) -> Self {
         Self {
             inner,
-            layout: Layout::of(&target.system),
+            layout: Layout::from_system(&target.system),
             entries: target.withhold.clone(),
         }
     }
@@ -52,7 +52,7 @@ impl Withholding {
     async fn export_filtered(
         &self,
         subject: Subject<'_>,
-        to: &mut dyn ExportWriter,
+        writer: &mut dyn ExportWriter,
     ) -> Result<Evidence, TargetError> {
         // Read for every export, so that a renamed column is not disclosed under its new name.
         let catalog = match self.entries.is_empty() {
@@ -61,7 +61,7 @@ impl Withholding {
         };
         let selectors = resolve(&self.entries, &self.layout, &catalog)?;
         let mut filter = ExportFilter {
-            to,
+            writer,
             layout: &self.layout,
             selectors: &selectors,
             withholds_all: self.withholds_all(),
@@ -96,7 +96,7 @@ impl Withholding {
     }
 }
 
-impl Connector for Withholding {
+impl Connector for WithholdingConnector {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
@@ -115,9 +115,9 @@ impl Connector for Withholding {
     fn export<'a>(
         &'a self,
         subject: Subject<'a>,
-        to: &'a mut dyn ExportWriter,
+        writer: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
-        self.export_filtered(subject, to).boxed()
+        self.export_filtered(subject, writer).boxed()
     }
 
     fn table_columns<'a>(
@@ -138,7 +138,7 @@ impl Connector for Withholding {
 
 /// The writer between a connector and the archive, for one export.
 struct ExportFilter<'a> {
-    to: &'a mut dyn ExportWriter,
+    writer: &'a mut dyn ExportWriter,
     layout: &'a Layout,
     selectors: &'a [Selector<'a>],
     withholds_all: bool,
@@ -148,7 +148,7 @@ struct ExportFilter<'a> {
     scanner: SecretScanner<'a>,
 }
 
-fn dropped<'a>() -> BoxFuture<'a, Result<(), TargetError>> {
+fn discard<'a>() -> BoxFuture<'a, Result<(), TargetError>> {
     std::future::ready(Ok(())).boxed()
 }
 
@@ -160,14 +160,14 @@ impl ExportWriter for ExportFilter<'_> {
     ) -> BoxFuture<'a, Result<(), TargetError>> {
         if self.withholds_all {
             self.redactor.count(WITHHOLD_ALL);
-            return dropped();
+            return discard();
         }
         let cursors = cursors(self.selectors, self.layout, collection);
         let redacted = (!cursors.is_empty()).then(|| self.redactor.redact_record(record, &cursors));
         self.scanner
             .scan(collection, redacted.as_ref().unwrap_or(record));
         async move {
-            self.to
+            self.writer
                 .write_record(collection, redacted.as_ref().unwrap_or(record))
                 .await
         }
@@ -178,9 +178,9 @@ impl ExportWriter for ExportFilter<'_> {
         self.dropping_file = self.withholds_all;
         if self.dropping_file {
             self.redactor.count(WITHHOLD_ALL);
-            return dropped();
+            return discard();
         }
-        self.to.start_file(name)
+        self.writer.start_file(name)
     }
 
     fn start_value_file<'a>(
@@ -193,16 +193,16 @@ impl ExportWriter for ExportFilter<'_> {
         self.dropping_file =
             self.withholds_all || covers(cursors(self.selectors, self.layout, collection), field);
         if self.dropping_file {
-            return dropped();
+            return discard();
         }
-        self.to.start_value_file(collection, field, name)
+        self.writer.start_value_file(collection, field, name)
     }
 
     fn write_bytes<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), TargetError>> {
         if self.dropping_file {
-            return dropped();
+            return discard();
         }
-        self.to.write_bytes(bytes)
+        self.writer.write_bytes(bytes)
     }
 }
 

@@ -88,14 +88,14 @@ impl<'a> Redactor<'a> {
 
     fn redact_fields(&mut self, fields: &mut Map<String, Value>, cursors: &[Cursor<'a>]) -> bool {
         let name = fields.get("name").filter(|_| self.name_value_pairs);
-        let of_pair = name
+        let pair_cursors = name
             .and_then(Value::as_str)
             .map(|name| descend(cursors, name));
         let mut changed = false;
         for (name, value) in fields {
             let mut next = descend(cursors, name);
             if name == "value" {
-                next.extend(of_pair.iter().flatten());
+                next.extend(pair_cursors.iter().flatten());
             }
             changed |= self.redact(value, &next);
         }

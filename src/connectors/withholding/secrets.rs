@@ -48,7 +48,7 @@ fn split_words(name: &str) -> Vec<String> {
 }
 
 /// Returns whether the name of a column or field suggests a secret.
-pub fn looks_secret(name: &str) -> bool {
+pub fn is_secret_name(name: &str) -> bool {
     static TERMS: LazyLock<HashSet<&str>> = LazyLock::new(|| SECRET_TERMS.split(' ').collect());
     let words = split_words(name);
     let Some((last, before)) = words.split_last() else {
@@ -78,7 +78,7 @@ fn quote(name: &str) -> String {
 pub fn unwithheld_secrets(catalog: &[TableColumns], selectors: &[Selector<'_>]) -> Option<Finding> {
     let mut names = BTreeSet::new();
     for table in catalog.iter().filter(|table| table.exported) {
-        for column in table.columns.iter().filter(|column| looks_secret(column)) {
+        for column in table.columns.iter().filter(|column| is_secret_name(column)) {
             if !selectors.iter().any(|s| s.matches_column(table, column)) {
                 names.insert(format!("{}.{}", quote(&table.table), quote(column)));
             }
@@ -122,7 +122,7 @@ impl<'a> SecretScanner<'a> {
             Value::Object(fields) => {
                 for (name, value) in fields {
                     let path = [path, &[name.as_str()]].concat();
-                    if !looks_secret(name) {
+                    if !is_secret_name(name) {
                         self.scan_value(collection, &path, value);
                     } else if discloses_data(value) && self.found.len() < MAX_REPORTED {
                         self.found.insert(self.entry(collection, &path));

@@ -33,7 +33,7 @@ pub enum Layout {
 
 impl Layout {
     /// Returns the layout of a system's exports.
-    pub fn of(system: &System) -> Self {
+    pub fn from_system(system: &System) -> Self {
         match system {
             System::PostgreSql { .. } | System::MySql { .. } => Self::Tables,
             System::MongoDb { erase } => {

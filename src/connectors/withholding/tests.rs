@@ -1,6 +1,6 @@
 //! Tests for withholding values from exports and for detecting possible secrets.
 
-use super::secrets::looks_secret;
+use super::secrets::is_secret_name;
 use super::*;
 use domicile_ledger::model::Identifiers;
 
@@ -43,7 +43,7 @@ fn marker() -> Value {
 }
 
 #[test]
-fn a_column_is_withheld_with_or_without_its_schema() {
+fn withholds_column_with_or_without_schema() {
     let row = json!({"id": 1, "ssn": "s"});
     for entry in [
         "customer.ssn",
@@ -74,7 +74,7 @@ fn a_column_is_withheld_with_or_without_its_schema() {
 }
 
 #[test]
-fn the_catalog_decides_between_a_schema_and_a_nested_field() {
+fn catalog_distinguishes_schema_from_nested_field() {
     let (entry, row) = ("customer.address.street", json!({"street": "s"}));
     assert_eq!(redacted(&Layout::Tables, entry, "address", &row), row);
     let customer = redacted(&Layout::Tables, entry, "customer", &json!({"address": row}));
@@ -120,7 +120,7 @@ fn nested_fields_are_withheld_in_every_encoding() {
 }
 
 #[test]
-fn a_message_payload_is_withheld_in_every_form() {
+fn withholds_message_payload_in_every_form() {
     for form in ["text", "base64", "file"] {
         let value = if form == "text" { "pin=1" } else { "AA==" };
         let record = json!({"offset": 1, form: value});
@@ -130,7 +130,7 @@ fn a_message_payload_is_withheld_in_every_form() {
 }
 
 #[test]
-fn a_file_is_withheld_if_it_is_or_may_contain_a_selected_field() {
+fn withholds_file_that_may_contain_selected_field() {
     let entries = strings(&["users.login.pin"]);
     let layout = Layout::Collections(strings(&["users"]));
     let selectors = resolve(&entries, &layout, &[]).unwrap();
@@ -144,7 +144,7 @@ fn a_file_is_withheld_if_it_is_or_may_contain_a_selected_field() {
 }
 
 #[test]
-fn an_entry_that_cannot_match_is_rejected() {
+fn rejects_entry_that_cannot_match() {
     for (layout, entry) in [
         (Layout::Tables, "customer.SSN"),
         (Layout::Tables, "customers.ssn"),
@@ -166,7 +166,7 @@ fn an_entry_that_cannot_match_is_rejected() {
 }
 
 #[test]
-fn an_entry_is_rejected_if_one_tenant_lacks_the_column() {
+fn rejects_entry_if_one_tenant_lacks_column() {
     let tenants = [
         table("a", "customer", &["id", "ssn"], true),
         table("b", "customer", &["id", "tin"], true),
@@ -189,17 +189,17 @@ fn secrets_are_recognized_by_name() {
     let secrets = "password_hash encrypted_password PasswordDigest userpassword pass passwd reset_password_token apiKey API_KEY \
         ssn SSNNumber social_security_number tax_id passport_no card_number cardNumber cvv iban otp_secret Authorization";
     for name in secrets.split(' ') {
-        assert!(looks_secret(name), "{name}");
+        assert!(is_secret_name(name), "{name}");
     }
     let others = "id email key shipping pinned secretary classname boarding_pass password_changed_at token_id credit_card_type \
         tax_rate card_last4 _";
     for name in others.split(' ') {
-        assert!(!looks_secret(name), "{name}");
+        assert!(!is_secret_name(name), "{name}");
     }
 }
 
 #[test]
-fn the_scanner_reports_field_names_without_personal_data() {
+fn scanner_reports_field_names_without_personal_data() {
     let subject: Identifiers = [("login", "Ada")].into_iter().collect();
     let mut scanner = SecretScanner::new(&Layout::Tables, &subject);
     let row = json!({

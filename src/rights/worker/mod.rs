@@ -342,7 +342,7 @@ impl Worker {
     fn connector(&self, workflow: &str, target: &Target) -> Box<dyn Connector> {
         let (tls, credentials) = (&self.args.tls, &self.args.targets);
         let role = role(workflow, Role::Worker);
-        domicile_connectors::connect_within(target, tls, credentials, &role, limits())
+        domicile_connectors::build_connector(target, tls, credentials, &role, limits())
             .unwrap_or_else(|error| Box::new(Unusable::new(&format!("{error:#}"))))
     }
 

@@ -11,7 +11,7 @@ use std::sync::Mutex;
 
 use bytes::Bytes;
 use domicile::api::rights_targets::{SaslMechanism, Topic, TopicErasure, files};
-use domicile::connectors::{Connector, ConnectorLimits, connect_within};
+use domicile::connectors::{Connector, ConnectorLimits, build_connector};
 use domicile::ledger::model::{Evidence, Identifiers};
 use domicile::ledger::workflow_file::{KafkaCluster, System, Target};
 use kafka_protocol::records::Compression;
@@ -223,7 +223,7 @@ impl Kafka {
 
     pub fn connector_to(&self, target: &Target, limits: ConnectorLimits) -> Box<dyn Connector> {
         let (none, folder) = (Path::new("/nonexistent"), self.credentials.path());
-        connect_within(target, none, folder, "x", limits).unwrap()
+        build_connector(target, none, folder, "x", limits).unwrap()
     }
 
     /// Returns a connector for the given topics instead of the suite's.

@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 
 use domicile::api::rights_targets::CollectionErasure;
-use domicile::connectors::{Connector, ConnectorLimits, connect_within};
+use domicile::connectors::{Connector, ConnectorLimits, build_connector};
 use domicile::ledger::model::{Evidence, Identifiers};
 use domicile::ledger::workflow_file::{System, Target};
 use futures::TryStreamExt as _;
@@ -272,7 +272,7 @@ fn member(address: String, folder: &Path) -> Member {
 
 pub fn connector(target: &Target, credentials: &Path) -> Box<dyn Connector> {
     let none = Path::new("/nonexistent");
-    connect_within(target, none, credentials, "x", LIMITS).unwrap()
+    build_connector(target, none, credentials, "x", LIMITS).unwrap()
 }
 
 impl World for MongoDb {
@@ -313,7 +313,7 @@ impl World for MongoDb {
     fn withholding(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
         let target = with_withhold(target(rules()), entries);
         let none = Path::new("/nonexistent");
-        connect_within(&target, none, self.credentials.path(), "x", limits).unwrap()
+        build_connector(&target, none, self.credentials.path(), "x", limits).unwrap()
     }
 
     async fn plant_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {

@@ -9,7 +9,7 @@ use std::sync::{Mutex, OnceLock};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use domicile::api::rights_targets::TableErasure;
-use domicile::connectors::{Connector, ConnectorLimits, connect_within};
+use domicile::connectors::{Connector, ConnectorLimits, build_connector};
 use domicile::ledger::model::{Evidence, Identifiers};
 use domicile::ledger::workflow_file::{System, Target};
 use mysql_async::prelude::Queryable as _;
@@ -349,7 +349,7 @@ impl<const IS_ORIGINAL: bool> Database<IS_ORIGINAL> {
 
     pub fn of(&self, target: &Target) -> Box<dyn Connector> {
         let none = Path::new("/nonexistent");
-        connect_within(target, none, self.credentials.path(), "x", LIMITS).unwrap()
+        build_connector(target, none, self.credentials.path(), "x", LIMITS).unwrap()
     }
 }
 
@@ -369,7 +369,7 @@ impl<const IS_ORIGINAL: bool> World for Database<IS_ORIGINAL> {
     fn withholding(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
         let target = with_withhold(target("shop", rules()), entries);
         let none = Path::new("/nonexistent");
-        connect_within(&target, none, self.credentials.path(), "x", limits).unwrap()
+        build_connector(&target, none, self.credentials.path(), "x", limits).unwrap()
     }
 
     async fn plant_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {

@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 
 use async_nats::{Client, ConnectOptions};
-use domicile::connectors::{Connector, ConnectorLimits, connect_within};
+use domicile::connectors::{Connector, ConnectorLimits, build_connector};
 use domicile::ledger::model::{Evidence, Identifiers};
 use domicile::ledger::workflow_file::{System, Target};
 use futures::StreamExt as _;
@@ -264,7 +264,7 @@ impl Nats {
 
     fn connect_with(&self, target: &Target, limits: ConnectorLimits) -> Box<dyn Connector> {
         let none = Path::new("/nonexistent");
-        connect_within(target, none, self.credentials.path(), "x", limits).unwrap()
+        build_connector(target, none, self.credentials.path(), "x", limits).unwrap()
     }
 }
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use async_nats::Request;
-use domicile::connectors::{ConnectorLimits, Presence, FailureReason, connect_within};
+use domicile::connectors::{ConnectorLimits, Presence, FailureReason, build_connector};
 use domicile::ledger::model::Severity;
 use futures::future::join_all;
 use serde_json::json;
@@ -196,7 +196,7 @@ async fn tls_is_verified_and_a_token_will_do() {
     std::fs::write(server.dir.path().join("tls.key"), key).unwrap();
     server.spawn();
     let dir = folder();
-    let c = connect_within(
+    let c = build_connector(
         &target("orders", "ORDERS", &SUBJECTS),
         dir.path(),
         dir.path(),
@@ -237,7 +237,7 @@ async fn work_has_an_end() {
         target("orders", "ORDERS", &SUBJECTS),
         world.credentials.path(),
     );
-    let c = connect_within(&orders, dir, dir, "x", limits).unwrap();
+    let c = build_connector(&orders, dir, dir, "x", limits).unwrap();
     let failure = erase(&*c, &[person(1)]).await.unwrap_err();
     assert_eq!(failure.reason, FailureReason::Timeout);
     assert!(failure.maybe_applied);

@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 
 use domicile::api::rights_targets::IndexErasure;
-use domicile::connectors::{Connector, ConnectorLimits, connect_within};
+use domicile::connectors::{Connector, ConnectorLimits, build_connector};
 use domicile::ledger::model::{Evidence, Identifiers};
 use domicile::ledger::workflow_file::{System, Target};
 use nix::sys::signal::{Signal, kill};
@@ -305,7 +305,7 @@ impl OpenSearch {
     pub fn connector_with(&self, name: &str, rules: &[IndexErasure]) -> Box<dyn Connector> {
         self.write(name, PASSWORD);
         let (none, folder) = (Path::new("/nonexistent"), self.credentials.path());
-        connect_within(&target(name, rules), none, folder, "x", LIMITS).unwrap()
+        build_connector(&target(name, rules), none, folder, "x", LIMITS).unwrap()
     }
 
     fn rules() -> [IndexErasure; 3] {
@@ -369,7 +369,7 @@ impl World for OpenSearch {
     fn withholding(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
         let (none, folder) = (Path::new("/nonexistent"), self.credentials.path());
         let target = with_withhold(target("search", &Self::rules()), entries);
-        connect_within(&target, none, folder, "x", limits).unwrap()
+        build_connector(&target, none, folder, "x", limits).unwrap()
     }
 
     async fn plant_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
 
-use domicile::connectors::{Connector, ConnectorLimits, connect_within};
+use domicile::connectors::{Connector, ConnectorLimits, build_connector};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -98,7 +98,7 @@ impl Fake {
             std::path::Path::new("/nonexistent"),
             self.credentials.path(),
         );
-        connect_within(&target("search", &rules), none, folder, "x", limits).unwrap()
+        build_connector(&target("search", &rules), none, folder, "x", limits).unwrap()
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

@@ -10,7 +10,7 @@ use std::process::Command;
 use std::sync::Mutex;
 
 use domicile::api::rights_targets::TableErasure;
-use domicile::connectors::{Connector, ConnectorLimits, connect_within};
+use domicile::connectors::{Connector, ConnectorLimits, build_connector};
 use domicile::ledger::model::{Evidence, Identifiers};
 use domicile::ledger::workflow_file::{System, Target};
 use domicile::shared::postgres::{PgConnector, StoreDatabase};
@@ -340,7 +340,7 @@ impl Postgres {
     }
 
     pub fn of(&self, target: &Target, limits: ConnectorLimits) -> Box<dyn Connector> {
-        connect_within(
+        build_connector(
             target,
             self.tls.path(),
             Path::new("/nonexistent"),

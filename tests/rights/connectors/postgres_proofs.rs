@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use domicile::connectors::{Connector, TargetError, ConnectorLimits, Presence, FailureReason, connect_within};
+use domicile::connectors::{Connector, TargetError, ConnectorLimits, Presence, FailureReason, build_connector};
 use domicile::ledger::model::{Evidence, Identifiers};
 use nix::sys::signal::Signal;
 
@@ -495,7 +495,7 @@ async fn a_database_by_url() {
     let dir = folder();
     let target = target("shop", None, rules());
     let connector =
-        || connect_within(&target, Path::new("/"), dir.path(), "unused", LIMITS).unwrap();
+        || build_connector(&target, Path::new("/"), dir.path(), "unused", LIMITS).unwrap();
     let at = format!("{}:{PORT}/app", w.server.address);
     let tls = format!("postgresql://tls:p%40ss@{at}");
     write_url(dir.path(), "shop", &format!("{tls}?sslmode=disable"));

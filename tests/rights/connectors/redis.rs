@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 
-use domicile::connectors::{Connector, ConnectorLimits, connect_within};
+use domicile::connectors::{Connector, ConnectorLimits, build_connector};
 use domicile::ledger::model::{Evidence, Identifiers};
 use domicile::ledger::workflow_file::{System, Target};
 use nix::sys::signal::{Signal, kill};
@@ -259,7 +259,7 @@ impl World for Redis {
     fn withholding(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
         let target = with_withhold(target("cache", &KEYS), entries);
         let none = Path::new("/nonexistent");
-        connect_within(&target, none, self.credentials.path(), "x", limits).unwrap()
+        build_connector(&target, none, self.credentials.path(), "x", limits).unwrap()
     }
 
     async fn plant_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {
@@ -390,7 +390,7 @@ impl World for Redis {
         write_url(self.credentials.path(), "stale", &url);
         *self.replica.lock().unwrap() = Some(replica);
         let none = Path::new("/nonexistent");
-        connect_within(
+        build_connector(
             &target("stale", &KEYS),
             none,
             self.credentials.path(),

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use domicile::connectors::connect_within;
+use domicile::connectors::build_connector;
 use redis::AsyncCommands as _;
 use serde_json::{Value, json};
 
@@ -38,7 +38,7 @@ async fn values_of_every_type_are_handed_on() {
     let dir = world.credentials.path();
     // Both templates match the same keys.
     let target = target("cache", &["p:{id}:*", "p:{other}:*"]);
-    let connector = connect_within(&target, none, dir, "x", LIMITS).unwrap();
+    let connector = build_connector(&target, none, dir, "x", LIMITS).unwrap();
     let one = identifiers(&[("id", "1"), ("other", " 1")]);
     let (evidence, pieces) = exported(&*connector, &one).await;
     assert_eq!(

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use domicile::connectors::{Connector, ConnectorLimits, Presence, FailureReason, connect_within};
+use domicile::connectors::{Connector, ConnectorLimits, Presence, FailureReason, build_connector};
 use domicile::ledger::model::Severity;
 
 use super::redis::{KEYS, Redis, Server, all_keys, target, write_url};
@@ -59,7 +59,7 @@ async fn a_cluster_is_refused() {
     let server = Server::start(&["--cluster-enabled", "yes"]).await;
     let dir = folder();
     write_url(dir.path(), "cache", &server.url());
-    let c = connect_within(
+    let c = build_connector(
         &target("cache", &KEYS),
         Path::new("/"),
         dir.path(),
@@ -105,7 +105,7 @@ async fn a_walk_has_an_end() {
         operation: Duration::ZERO,
         ..LIMITS
     };
-    let c: Box<dyn Connector> = connect_within(
+    let c: Box<dyn Connector> = build_connector(
         &target("cache", &KEYS),
         Path::new("/"),
         world.credentials.path(),
@@ -238,7 +238,7 @@ async fn keys_with_braces_are_a_persons() {
     write_url(dir.path(), "cache", &server.url());
     let keys = ["{{user:{customerId}}}:cart", "{{{customerId}}}:*"];
     let target = target("cache", &keys);
-    let c = connect_within(&target, Path::new("/"), dir.path(), "x", LIMITS).unwrap();
+    let c = build_connector(&target, Path::new("/"), dir.path(), "x", LIMITS).unwrap();
     let others = ["user:12:cart", "{user:123}:cart", "{123}:a", "12:a"];
     let own = ["{user:12}:cart", "{12}:a", "{12}:b"];
     let mut admin = server.admin().await;
@@ -263,7 +263,7 @@ async fn a_rule_that_takes_other_kinds_along_is_told_when_it_is_applied() {
     let dir = folder();
     write_url(dir.path(), "cache", &server.url());
     let target = target("cache", &["*:{customerId}", "profile:{customerId}"]);
-    let c = connect_within(&target, Path::new("/"), dir.path(), "x", LIMITS).unwrap();
+    let c = build_connector(&target, Path::new("/"), dir.path(), "x", LIMITS).unwrap();
     let findings = c.check().await.unwrap();
     let [finding] = findings.as_slice() else {
         panic!("{findings:?}")

@@ -10,7 +10,7 @@ use axum::body::Body;
 use axum::http::Request;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use domicile::connectors::{Connector, ConnectorLimits, connect_within};
+use domicile::connectors::{Connector, ConnectorLimits, build_connector};
 use domicile::ledger::model::{Evidence, Identifiers};
 use domicile::ledger::workflow_file::{ObjectStore, System, Target};
 use http_body_util::BodyExt as _;
@@ -328,7 +328,7 @@ impl Bucket {
 
     pub fn connector_within(&self, target: &Target, limits: ConnectorLimits) -> Box<dyn Connector> {
         let none = Path::new("/nonexistent");
-        connect_within(target, none, self.credentials.path(), "x", limits).unwrap()
+        build_connector(target, none, self.credentials.path(), "x", limits).unwrap()
     }
 
     /// Returns the directory that holds the bucket's objects.

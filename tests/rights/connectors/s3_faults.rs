@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use axum::Router;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
-use domicile::connectors::{Connector, Presence, FailureReason, connect_within};
+use domicile::connectors::{Connector, Presence, FailureReason, build_connector};
 use domicile::ledger::model::Severity;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -47,7 +47,7 @@ impl Store {
     fn connector(&self) -> Box<dyn Connector> {
         let none = std::path::Path::new("/nonexistent");
         let target = target(&self.endpoint);
-        connect_within(&target, none, self.credentials.path(), "x", LIMITS).unwrap()
+        build_connector(&target, none, self.credentials.path(), "x", LIMITS).unwrap()
     }
 }
 

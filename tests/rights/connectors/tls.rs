@@ -9,7 +9,7 @@ use std::time::Duration;
 use domicile::api::rights_targets::{
     CollectionErasure, IndexErasure, TableErasure, Topic, TopicErasure, files,
 };
-use domicile::connectors::{TargetError, ConnectorLimits, FailureReason, connect_within};
+use domicile::connectors::{TargetError, ConnectorLimits, FailureReason, build_connector};
 use domicile::ledger::workflow_file::{KafkaCluster, ObjectStore, Service, System, Target};
 use futures::future::join_all;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair};
@@ -201,7 +201,7 @@ async fn ask(kind: &str, known: &str, system: System, url: &str) -> TargetError 
         ..ConnectorLimits::default()
     };
     let none = std::path::Path::new("/nonexistent");
-    let connector = connect_within(&target, none, credentials.path(), "x", limits).unwrap();
+    let connector = build_connector(&target, none, credentials.path(), "x", limits).unwrap();
     connector.check().await.expect_err(kind)
 }
 

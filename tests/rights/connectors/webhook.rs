@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::Mutex;
 
-use domicile::connectors::{Connector, ConnectorLimits, connect_within};
+use domicile::connectors::{Connector, ConnectorLimits, build_connector};
 use domicile::ledger::model::{Evidence, Identifiers};
 use domicile::ledger::workflow_file::{Service, System, Target};
 use nix::sys::signal::{Signal, kill};
@@ -64,7 +64,7 @@ pub fn target(url: &str) -> Target {
 
 pub fn connector(target: &Target, credentials: &Path, limits: ConnectorLimits) -> Box<dyn Connector> {
     let none = Path::new("/nonexistent");
-    connect_within(target, none, credentials, "x", limits).unwrap()
+    build_connector(target, none, credentials, "x", limits).unwrap()
 }
 
 /// The example service, with its database and certificate.

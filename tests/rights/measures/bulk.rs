@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use domicile::connectors::{Connector, ConnectorLimits, connect_within};
+use domicile::connectors::{Connector, ConnectorLimits, build_connector};
 use domicile::ledger::model::Identifiers;
 
 use super::figures::Figure;
@@ -20,7 +20,7 @@ pub async fn ratio(kind: &Kind, runs: usize) -> Figure {
     let people: Vec<Identifiers> = (0..kind.people).map(person).collect();
     let (target, none) = (system.target(), Path::new("/nonexistent"));
     let connector =
-        connect_within(&target, none, credentials.path(), "x", ConnectorLimits::default()).unwrap();
+        build_connector(&target, none, credentials.path(), "x", ConnectorLimits::default()).unwrap();
     let mut samples = Vec::new();
     // The first run warms up connections and query plans and is not counted.
     for run in 0..=runs {

@@ -13,7 +13,7 @@ fn rule(table: &str, column: &str) -> TableErasure {
     }
 }
 
-fn following(table: &str, column: &str, followed: &str) -> TableErasure {
+fn follow_rule(table: &str, column: &str, followed: &str) -> TableErasure {
     TableErasure {
         table: table.into(),
         follow: [(column.to_owned(), followed.to_owned())].into(),
@@ -21,28 +21,28 @@ fn following(table: &str, column: &str, followed: &str) -> TableErasure {
     }
 }
 
-fn clearing(rule: TableErasure, columns: &[&str]) -> TableErasure {
+fn with_cleared_columns(rule: TableErasure, columns: &[&str]) -> TableErasure {
     TableErasure {
         clear_columns: columns.iter().map(|c| (*c).to_owned()).collect(),
         ..rule
     }
 }
 
-fn column(kind: Kind, type_name: &str) -> Facts {
+fn column(kind: ColumnType, type_name: &str) -> Facts {
     Facts {
         kind,
         type_name: type_name.into(),
-        longest: (type_name == "varchar(10)").then_some(10),
+        max_length: (type_name == "varchar(10)").then_some(10),
         nullable: true,
         generated: false,
-        in_key: false,
+        in_primary_key: false,
         indexed: false,
     }
 }
 
-fn table(number: u32) -> Table {
-    let integer = Kind::Integer { unsigned: false };
-    let text = Kind::Text {
+fn table(number: u32) -> TableInfo {
+    let integer = ColumnType::Integer { unsigned: false };
+    let text = ColumnType::Text {
         charset: "utf8mb4".into(),
         collation: "utf8mb4_general_ci".into(),
     };
@@ -50,7 +50,7 @@ fn table(number: u32) -> Table {
         (
             "id",
             Facts {
-                in_key: true,
+                in_primary_key: true,
                 nullable: false,
                 ..column(integer.clone(), "bigint")
             },
@@ -71,11 +71,11 @@ fn table(number: u32) -> Table {
                 ..column(text, "text")
             },
         ),
-        ("weight", column(Kind::Other, "double")),
+        ("weight", column(ColumnType::Other, "double")),
     ];
-    Table {
-        number,
-        kind: "BASE TABLE".into(),
+    TableInfo {
+        id: number,
+        table_type: "BASE TABLE".into(),
         engine: "InnoDB".into(),
         columns: columns
             .into_iter()
@@ -84,7 +84,7 @@ fn table(number: u32) -> Table {
     }
 }
 
-fn seen(tables: &[&str], keys: &[(u32, &str, u32)]) -> Catalogue {
+fn catalog(tables: &[&str], keys: &[(u32, &str, u32)]) -> Catalog {
     let tables = tables.iter().zip(0..);
     let tables = tables.map(|(name, n)| (("shop".to_owned(), (*name).to_owned()), table(n)));
     let keys = keys.iter().map(|(from, column, to)| KeyConstraint {
@@ -93,24 +93,24 @@ fn seen(tables: &[&str], keys: &[(u32, &str, u32)]) -> Catalogue {
         refers_to: Some((*to, vec!["id".into()])),
         ..KeyConstraint::default()
     });
-    Catalogue {
+    Catalog {
         tables: tables.collect(),
         keys: keys.collect(),
     }
 }
 
-fn refusal(change: impl FnOnce(&mut Table), rule: TableErasure) -> String {
-    let mut seen = seen(&["t"], &[]);
-    change(seen.tables.values_mut().next().unwrap());
-    understand(&[rule], &seen, "shop").unwrap_err().detail
+fn rejection_message(modify_table: impl FnOnce(&mut TableInfo), rule: TableErasure) -> String {
+    let mut catalog_snapshot = catalog(&["t"], &[]);
+    modify_table(catalog_snapshot.tables.values_mut().next().unwrap());
+    resolve_rules(&[rule], &catalog_snapshot, "shop").unwrap_err().detail
 }
 
 #[test]
-fn what_cant_be_erased_from_is_told() {
-    let by = || rule("t", "parent");
-    let with = |column: &str, with: &str| TableErasure {
-        clear_with: [(column.to_owned(), with.to_owned())].into(),
-        ..clearing(by(), &[column])
+fn rejects_unsupported_tables_and_columns() {
+    let base_rule = || rule("t", "parent");
+    let replacing = |column: &str, replacing: &str| TableErasure {
+        clear_with: [(column.to_owned(), replacing.to_owned())].into(),
+        ..with_cleared_columns(base_rule(), &[column])
     };
     let any_case = TableErasure {
         compare: vec![Comparison {
@@ -118,44 +118,44 @@ fn what_cant_be_erased_from_is_told() {
             like: ComparisonMode::AnyCase,
             country_code: None,
         }],
-        ..by()
+        ..base_rule()
     };
-    let none = |_: &mut Table| {};
-    for (refusal, words) in [
+    let unchanged = |_: &mut TableInfo| {};
+    for (message, expected) in [
         (
-            refusal(|t| t.kind = "VIEW".into(), by()),
+            rejection_message(|t| t.table_type = "VIEW".into(), base_rule()),
             "add rules for its base tables",
         ),
         (
-            refusal(|t| t.kind = "SYSTEM VERSIONED".into(), by()),
+            rejection_message(|t| t.table_type = "SYSTEM VERSIONED".into(), base_rule()),
             "history",
         ),
         (
-            refusal(|t| t.engine = "MyISAM".into(), by()),
+            rejection_message(|t| t.engine = "MyISAM".into(), base_rule()),
             "ENGINE = InnoDB",
         ),
         (
-            refusal(|t| drop(t.columns.remove("id")), by()),
+            rejection_message(|t| drop(t.columns.remove("id")), base_rule()),
             "no primary key",
         ),
-        (refusal(none, rule("t", "nothing")), "no column nothing"),
-        (refusal(none, rule("T", "parent")), "no table T"),
-        (refusal(none, rule("t", "weight")), "of type double"),
-        (refusal(none, any_case), "remove the column from `compare`"),
-        (refusal(none, clearing(by(), &["must"])), "NOT NULL"),
+        (rejection_message(unchanged, rule("t", "nothing")), "no column nothing"),
+        (rejection_message(unchanged, rule("T", "parent")), "no table T"),
+        (rejection_message(unchanged, rule("t", "weight")), "of type double"),
+        (rejection_message(unchanged, any_case), "remove the column from `compare`"),
+        (rejection_message(unchanged, with_cleared_columns(base_rule(), &["must"])), "NOT NULL"),
         (
-            refusal(none, clearing(by(), &["made"])),
+            rejection_message(unchanged, with_cleared_columns(base_rule(), &["made"])),
             "is a generated column",
         ),
         (
-            refusal(none, clearing(by(), &["id"])),
+            rejection_message(unchanged, with_cleared_columns(base_rule(), &["id"])),
             "part of the primary key",
         ),
-        (refusal(none, with("weight", "0")), "of type double"),
-        (refusal(none, with("name", "gone-{random}")), "allows 10"),
+        (rejection_message(unchanged, replacing("weight", "0")), "of type double"),
+        (rejection_message(unchanged, replacing("name", "gone-{random}")), "allows 10"),
         (
-            refusal(
-                none,
+            rejection_message(
+                unchanged,
                 TableErasure {
                     table: "t".into(),
                     ..TableErasure::default()
@@ -164,29 +164,29 @@ fn what_cant_be_erased_from_is_told() {
             "every row",
         ),
     ] {
-        assert!(refusal.contains(words), "{words}: {refusal}");
+        assert!(message.contains(expected), "{expected}: {message}");
     }
-    assert!(understand(&[with("must", "-")], &seen(&["t"], &[]), "shop").is_ok());
-    let nowhere = understand(&[by()], &Catalogue::default(), "").unwrap_err();
-    assert!(nowhere.detail.contains("DATABASE.t"), "{nowhere}");
+    assert!(resolve_rules(&[replacing("must", "-")], &catalog(&["t"], &[]), "shop").is_ok());
+    let no_database = resolve_rules(&[base_rule()], &Catalog::default(), "").unwrap_err();
+    assert!(no_database.detail.contains("DATABASE.t"), "{no_database}");
 }
 
 #[test]
-fn types_that_are_followed_are_the_same() {
-    let rules = [rule("a", "id"), following("b", "name", "a")];
-    let failure = understand(&rules, &seen(&["a", "b"], &[(1, "name", 0)]), "shop").unwrap_err();
-    assert!(failure.detail.contains("the same type"), "{failure}");
-    let rules = [rule("a", "id"), following("shop.b", "parent", "shop.a")];
-    assert!(understand(&rules, &seen(&["a", "b"], &[(1, "parent", 0)]), "shop").is_ok());
+fn joined_columns_must_have_same_type() {
+    let rules = [rule("a", "id"), follow_rule("b", "name", "a")];
+    let error = resolve_rules(&rules, &catalog(&["a", "b"], &[(1, "name", 0)]), "shop").unwrap_err();
+    assert!(error.detail.contains("the same type"), "{error}");
+    let rules = [rule("a", "id"), follow_rule("shop.b", "parent", "shop.a")];
+    assert!(resolve_rules(&rules, &catalog(&["a", "b"], &[(1, "parent", 0)]), "shop").is_ok());
 }
 
 #[test]
-fn rows_that_refer_go_first() {
+fn erases_referencing_tables_first() {
     let tables = ["customer", "booking", "ticket", "note"];
     let rules = [
         rule("customer", "id"),
         rule("booking", "parent"),
-        following("ticket", "parent", "booking"),
+        follow_rule("ticket", "parent", "booking"),
         rule("note", "parent"),
         TableErasure {
             columns: [("id".to_owned(), "noteId".to_owned())].into(),
@@ -194,20 +194,20 @@ fn rows_that_refer_go_first() {
         },
     ];
     let order_with = |keys: &[(u32, &str, u32)]| {
-        let seen = seen(&tables, keys);
-        order(&understand(&rules, &seen, "shop").unwrap(), &seen)
+        let catalog_snapshot = catalog(&tables, keys);
+        erasure_order(&resolve_rules(&rules, &catalog_snapshot, "shop").unwrap(), &catalog_snapshot)
     };
     let keys = [(1, "parent", 0), (2, "parent", 1), (0, "parent", 3)];
     assert_eq!(order_with(&keys), [vec![2], vec![1], vec![0], vec![3, 4]]);
     // With a foreign key cycle, the followed table is still erased last.
-    let circle = [(2, "parent", 1), (1, "parent", 2)];
-    let order = order_with(&circle);
-    let at = |place: usize| order.iter().position(|all| all.contains(&place)).unwrap();
-    assert!(at(2) < at(1));
+    let cycle = [(2, "parent", 1), (1, "parent", 2)];
+    let order = order_with(&cycle);
+    let position_of = |rule_index: usize| order.iter().position(|group| group.contains(&rule_index)).unwrap();
+    assert!(position_of(2) < position_of(1));
 }
 
 #[test]
-fn keys_are_read_with_their_columns_in_order() {
+fn catalog_orders_key_columns_and_matches_table_case() {
     use mysql_async::Value;
     let text = |t: &str| Value::from(t);
     let names = [("s".to_owned(), "a".to_owned())];
@@ -230,13 +230,13 @@ fn keys_are_read_with_their_columns_in_order() {
         ]
     };
     let keys = [part(2, "y", "v"), part(1, "x", "w")];
-    let seen = Catalogue::new(
+    let catalog_snapshot = Catalog::new(
         &names,
         [&tables, &[], &keys, &[]],
         &ForeignKeyRows::default(),
         "shop",
     );
-    let key = &seen.keys[0];
+    let key = &catalog_snapshot.keys[0];
     assert_eq!(key.columns, ["x", "y"]);
     let (to, referenced) = key.refers_to.clone().unwrap();
     assert_ne!(to, key.table);
@@ -249,7 +249,7 @@ fn keys_are_read_with_their_columns_in_order() {
         text("InnoDB"),
     ]];
     assert!(
-        Catalogue::new(
+        Catalog::new(
             &names,
             [&other, &[], &[], &[]],
             &ForeignKeyRows::default(),

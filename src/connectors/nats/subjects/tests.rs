@@ -2,77 +2,77 @@
 
 use super::*;
 
-fn subjects(texts: &[&str]) -> Subjects {
+fn parse_templates(texts: &[&str]) -> SubjectTemplates {
     let texts: Vec<String> = texts.iter().map(|t| (*t).to_owned()).collect();
     let names = ["id", "shop", "email"].iter().map(|n| (*n).to_owned());
-    Subjects::parse(&texts, names.collect()).unwrap()
+    SubjectTemplates::parse(&texts, names.collect()).unwrap()
 }
 
-fn person(values: &[(&str, &str)]) -> Identifiers {
+fn identifiers(values: &[(&str, &str)]) -> Identifiers {
     values.iter().copied().collect()
 }
 
-fn of(texts: &[&str], values: &[(&str, &str)]) -> Vec<String> {
-    let filters = subjects(texts).of(&person(values)).unwrap();
+fn expand(texts: &[&str], values: &[(&str, &str)]) -> Vec<String> {
+    let filters = parse_templates(texts).expand(&identifiers(values)).unwrap();
     filters.into_iter().map(|(_, filter)| filter).collect()
 }
 
-fn refused(texts: &[&str], values: &[(&str, &str)]) -> bool {
-    let answer = subjects(texts).of(&person(values));
-    answer.is_err_and(|f| f.reason == FailureReason::Identifier)
+fn is_rejected(texts: &[&str], values: &[(&str, &str)]) -> bool {
+    let result = parse_templates(texts).expand(&identifiers(values));
+    result.is_err_and(|f| f.reason == FailureReason::Identifier)
 }
 
 #[test]
-fn a_persons_subjects_have_their_identifiers() {
-    assert_eq!(of(&["a.{id}.>"], &[("id", "12")]), ["a.12.>"]);
-    assert_eq!(of(&["a.*.{id}"], &[("id", "12")]), ["a.*.12"]);
-    assert_eq!(of(&["a.*.c-{id}.*"], &[("id", "1-2")]), ["a.*.c-1-2.*"]);
+fn expands_templates_with_identifiers() {
+    assert_eq!(expand(&["a.{id}.>"], &[("id", "12")]), ["a.12.>"]);
+    assert_eq!(expand(&["a.*.{id}"], &[("id", "12")]), ["a.*.12"]);
+    assert_eq!(expand(&["a.*.c-{id}.*"], &[("id", "1-2")]), ["a.*.c-1-2.*"]);
     assert_eq!(
-        of(&["{shop}.{id}"], &[("id", "1"), ("shop", "2"), ("id", "3")]),
+        expand(&["{shop}.{id}"], &[("id", "1"), ("shop", "2"), ("id", "3")]),
         ["2.1", "2.3"]
     );
     // Surrounding whitespace is not part of an identifier.
-    assert_eq!(of(&["a.{id}"], &[("id", " 12 ")]), ["a.12"]);
+    assert_eq!(expand(&["a.{id}"], &[("id", " 12 ")]), ["a.12"]);
     // Glob characters that are not NATS wildcards are literal.
-    assert_eq!(of(&["a.{id}"], &[("id", "[x]?\\^{$")]), ["a.[x]?\\^{$"]);
+    assert_eq!(expand(&["a.{id}"], &[("id", "[x]?\\^{$")]), ["a.[x]?\\^{$"]);
     let address = [("email", "a.b@example.org")];
-    assert_eq!(of(&["m.{email}"], &address), ["m.a.b@example.org"]);
+    assert_eq!(expand(&["m.{email}"], &address), ["m.a.b@example.org"]);
 }
 
 #[test]
-fn who_could_be_somebody_else_is_refused() {
+fn rejects_identifiers_that_could_match_others() {
     for bad in [
         "*", ">", "1*", "1>", "a b", "a\tb", "a\u{a0}b", "a\0", "a\r\nb", "", " ",
     ] {
-        assert!(refused(&["a.{id}"], &[("id", bad)]), "{bad:?}");
+        assert!(is_rejected(&["a.{id}"], &[("id", bad)]), "{bad:?}");
         // Also rejected when combined with a valid value.
-        assert!(refused(&["a.{id}"], &[("id", "1"), ("id", bad)]), "{bad:?}");
+        assert!(is_rejected(&["a.{id}"], &[("id", "1"), ("id", bad)]), "{bad:?}");
     }
-    for open in [&["a.{id}.>"][..], &["a.*.x-{id}"], &["a.{id}", "b.{id}.*"]] {
-        assert!(refused(open, &[("id", "12.34")]), "{open:?}");
+    for wildcard_templates in [&["a.{id}.>"][..], &["a.*.x-{id}"], &["a.{id}", "b.{id}.*"]] {
+        assert!(is_rejected(wildcard_templates, &[("id", "12.34")]), "{wildcard_templates:?}");
     }
-    assert!(refused(&["{id}.{shop}"], &[("id", "1.2"), ("shop", "3")]));
-    assert!(refused(&["a.{id}", "a.b.{id}"], &[("id", "b.12")]));
+    assert!(is_rejected(&["{id}.{shop}"], &[("id", "1.2"), ("shop", "3")]));
+    assert!(is_rejected(&["a.{id}", "a.b.{id}"], &[("id", "b.12")]));
     for dots in [".", "1.", ".1", "1..2"] {
-        assert!(refused(&["a.{id}"], &[("id", dots)]), "{dots}");
+        assert!(is_rejected(&["a.{id}"], &[("id", dots)]), "{dots}");
     }
-    assert!(refused(&["a.{id}"], &[("shop", "1")]));
+    assert!(is_rejected(&["a.{id}"], &[("shop", "1")]));
 }
 
 #[test]
-fn what_is_no_subject_is_refused() {
+fn rejects_invalid_templates() {
     for bad in [
         "a.b", "a..{id}", ".{id}", "{id}.", "a.>.{id}", "a.{id}>", "a*.{id}", "{id}.b*", "{id}*",
         "a.{id",
     ] {
         let texts = [bad.to_owned()];
-        assert!(Subjects::parse(&texts, Vec::new()).is_err(), "{bad}");
+        assert!(SubjectTemplates::parse(&texts, Vec::new()).is_err(), "{bad}");
     }
 }
 
 #[test]
-fn a_filter_stands_for_what_the_server_says() {
-    for (filter, subject, is) in [
+fn filter_matching_follows_nats_semantics() {
+    for (filter, subject, expected) in [
         ("a.12.>", "a.12.x", true),
         ("a.12.>", "a.12.x.y", true),
         ("a.12.>", "a.12", false),
@@ -84,30 +84,30 @@ fn a_filter_stands_for_what_the_server_says() {
         ("a.12", "a.12.x", false),
         ("a.12", "a.1", false),
     ] {
-        assert_eq!(matches(filter, subject), is, "{filter} {subject}");
+        assert_eq!(matches(filter, subject), expected, "{filter} {subject}");
     }
 }
 
 #[test]
-fn people_are_told_apart_by_their_tokens() {
-    let all = subjects(&["a.*.c-{id}.{shop}.>"]);
-    let rule = &all.rules[0];
-    assert_eq!(rule.everybody, "a.*.*.*.>");
-    assert_eq!(rule.key("a.x.c-12.3.4"), "c-12.3");
-    assert_eq!(rule.key("a.*.c-12.3.>"), "c-12.3");
+fn owner_key_consists_of_placeholder_tokens() {
+    let templates = parse_templates(&["a.*.c-{id}.{shop}.>"]);
+    let rule = &templates.rules[0];
+    assert_eq!(rule.wildcard_filter, "a.*.*.*.>");
+    assert_eq!(rule.owner_key("a.x.c-12.3.4"), "c-12.3");
+    assert_eq!(rule.owner_key("a.*.c-12.3.>"), "c-12.3");
 }
 
 #[test]
-fn an_identifier_at_the_end_may_have_dots() {
-    let all = subjects(&["a.*.m-{email}", "{id}", "a.{id}.b", "a.{id}.>"]);
-    let longer: Vec<_> = all.rules.iter().map(|rule| rule.longer()).collect();
+fn final_identifier_may_span_tokens() {
+    let templates = parse_templates(&["a.*.m-{email}", "{id}", "a.{id}.b", "a.{id}.>"]);
+    let filters: Vec<_> = templates.rules.iter().map(|rule| rule.multi_token_filter()).collect();
     let some = |text: &str| Some(text.to_owned());
-    assert_eq!(longer, [some("a.*.>"), some(">"), None, None]);
+    assert_eq!(filters, [some("a.*.>"), some(">"), None, None]);
 }
 
 #[test]
-fn a_subject_that_the_stream_never_takes_is_seen() {
-    for (rule, taken, is) in [
+fn detects_template_that_stream_never_captures() {
+    for (rule, stream_subject, expected) in [
         ("orders.{id}.>", "orders.>", true),
         ("orders.{id}.>", "orders.*.*", true),
         ("orders.{id}.>", "orders.*", false),
@@ -118,11 +118,11 @@ fn a_subject_that_the_stream_never_takes_is_seen() {
         ("a.{id}", ">", true),
         ("a.b.{id}", "a.b", false),
     ] {
-        let all = subjects(&[rule]);
+        let templates = parse_templates(&[rule]);
         assert_eq!(
-            all.untaken(&[taken.to_owned()]).is_none(),
-            is,
-            "{rule} {taken}"
+            templates.first_unmatched(&[stream_subject.to_owned()]).is_none(),
+            expected,
+            "{rule} {stream_subject}"
         );
     }
 }

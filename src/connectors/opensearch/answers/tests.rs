@@ -2,19 +2,19 @@
 
 use super::*;
 
-fn searched(change: impl FnOnce(&mut Value)) -> Result<Vec<u64>, FailureReason> {
-    let mut answer = json!({
+fn counts_after(change: impl FnOnce(&mut Value)) -> Result<Vec<u64>, FailureReason> {
+    let mut response = json!({
         "timed_out": false,
         "_shards": {"total": 2, "successful": 2, "skipped": 0, "failed": 0},
         "aggregations": {"people": {"buckets": [{"doc_count": 3}, {"doc_count": 0}]}},
     });
-    change(&mut answer);
-    counts(&answer, 2, "orders").map_err(|failure| failure.reason)
+    change(&mut response);
+    parse_counts(&response, 2, "orders").map_err(|failure| failure.reason)
 }
 
 #[test]
-fn only_a_search_that_reached_everything_counts() {
-    assert_eq!(searched(|_| ()), Ok(vec![3, 0]));
+fn rejects_incomplete_search_response() {
+    assert_eq!(counts_after(|_| ()), Ok(vec![3, 0]));
     for (reason, pointer, value) in [
         (FailureReason::Unreachable, "/_shards/successful", json!(1)),
         (FailureReason::Unreachable, "/_shards/failed", json!(1)),
@@ -40,62 +40,62 @@ fn only_a_search_that_reached_everything_counts() {
             json!(null),
         ),
     ] {
-        let changed = searched(|answer| *answer.pointer_mut(pointer).unwrap() = value.clone());
-        assert_eq!(changed, Err(reason), "{pointer} {value}");
+        let result = counts_after(|response| *response.pointer_mut(pointer).unwrap() = value.clone());
+        assert_eq!(result, Err(reason), "{pointer} {value}");
     }
-    let early = searched(|answer| answer["terminated_early"] = json!(true));
+    let early = counts_after(|response| response["terminated_early"] = json!(true));
     assert_eq!(early, Err(FailureReason::Timeout));
 }
 
-fn after(status: u16, answer: &Value) -> Result<Deleted, TargetError> {
+fn parse_result(status: u16, response: &Value) -> Result<ByQueryResult, TargetError> {
     let status = StatusCode::from_u16(status).unwrap();
-    deleted(status, answer.to_string().as_bytes(), "orders")
+    parse_by_query_result(status, response.to_string().as_bytes(), "orders")
 }
 
 #[test]
-fn a_deletion_says_what_was_kept() {
-    let whole = json!({"timed_out": false, "deleted": 3, "version_conflicts": 0, "failures": []});
-    let nothing_kept = Deleted {
+fn by_query_result_reports_conflicts_and_failures() {
+    let complete = json!({"timed_out": false, "deleted": 3, "version_conflicts": 0, "failures": []});
+    let success = ByQueryResult {
         conflicts: 0,
         failure: None,
     };
-    assert_eq!(after(200, &whole), Ok(nothing_kept));
-    let mut conflicts = whole.clone();
+    assert_eq!(parse_result(200, &complete), Ok(success));
+    let mut conflicts = complete.clone();
     conflicts["version_conflicts"] = json!(2);
-    assert_eq!(after(200, &conflicts).unwrap().conflicts, 2);
+    assert_eq!(parse_result(200, &conflicts).unwrap().conflicts, 2);
     // The response for a read-only index.
-    let mut kept = whole.clone();
-    kept["failures"] = json!([{"index": "orders", "id": "secret", "status": 403, "cause": {
+    let mut blocked = complete.clone();
+    blocked["failures"] = json!([{"index": "orders", "id": "secret", "status": 403, "cause": {
         "type": "cluster_block_exception", "reason": "index [orders] blocked by: [FORBIDDEN/8/index write (api)];"}}]);
-    let failure = after(403, &kept).unwrap().failure.unwrap();
+    let failure = parse_result(403, &blocked).unwrap().failure.unwrap();
     assert_eq!(failure.reason, FailureReason::Refused);
     assert!(failure.detail.contains("read-only") && !failure.detail.contains("secret"));
-    kept["failures"][0]["status"] = json!(429);
-    let full = after(429, &kept).unwrap().failure.unwrap();
-    assert_eq!(full.reason, FailureReason::Unreachable);
-    let mut cancelled = whole;
-    cancelled["canceled"] = json!("by user request");
-    assert!(after(200, &cancelled).unwrap().failure.is_some());
+    blocked["failures"][0]["status"] = json!(429);
+    let disk_full = parse_result(429, &blocked).unwrap().failure.unwrap();
+    assert_eq!(disk_full.reason, FailureReason::Unreachable);
+    let mut canceled = complete;
+    canceled["canceled"] = json!("by user request");
+    assert!(parse_result(200, &canceled).unwrap().failure.is_some());
 }
 
 #[test]
-fn a_deletion_that_says_nothing_may_have_been_done() {
-    for odd in [json!({}), json!({"failures": []}), json!({"deleted": 3})] {
-        let failure = after(200, &odd).unwrap_err();
-        assert!(failure.maybe_applied, "{odd}");
+fn malformed_by_query_response_has_unknown_outcome() {
+    for malformed in [json!({}), json!({"failures": []}), json!({"deleted": 3})] {
+        let failure = parse_result(200, &malformed).unwrap_err();
+        assert!(failure.maybe_applied, "{malformed}");
         assert_eq!(failure.reason, FailureReason::Protocol);
     }
 }
 
 #[test]
-fn our_task_is_found_among_others() {
+fn finds_task_by_opaque_id() {
     let task = |name: &str| json!({"headers": {"X-Opaque-Id": name}});
-    let listed = json!({"nodes": {
+    let task_list = json!({"nodes": {
         "a": {"tasks": {"a:1": task("x"), "a:2": {"headers": {}}}},
         "b": {"tasks": {"b:7": task("ours")}},
         "c": {},
     }});
-    assert_eq!(task_of(&listed, "ours"), Some("b:7"));
-    assert_eq!(task_of(&listed, "theirs"), None);
-    assert_eq!(task_of(&json!({}), "ours"), None);
+    assert_eq!(find_task_id(&task_list, "ours"), Some("b:7"));
+    assert_eq!(find_task_id(&task_list, "theirs"), None);
+    assert_eq!(find_task_id(&json!({}), "ours"), None);
 }

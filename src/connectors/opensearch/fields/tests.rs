@@ -24,110 +24,110 @@ fn mapping() -> Value {
     }}})
 }
 
-fn seen(name: &str) -> Found {
-    find(name, &json!({}), Some(&mapping()))
+fn lookup(name: &str) -> FieldLookup {
+    lookup_field(name, &json!({}), Some(&mapping()))
 }
 
-fn field(name: &str) -> Field {
-    match seen(name) {
-        Found::Field(field) => field,
+fn field(name: &str) -> FieldMapping {
+    match lookup(name) {
+        FieldLookup::Searchable(field) => field,
         other => panic!("{name}: {other:?}"),
     }
 }
 
-fn unusable(name: &str) -> String {
-    match seen(name) {
-        Found::Unusable(why) => why,
+fn rejection(name: &str) -> String {
+    match lookup(name) {
+        FieldLookup::Unusable(cause) => cause,
         other => panic!("{name}: {other:?}"),
     }
 }
 
 #[test]
-fn keywords_and_whole_numbers_are_exact() {
+fn keyword_and_integer_fields_are_searchable() {
     assert_eq!(
         field("id").kind,
-        Kind::Number(i64::MIN.into(), i64::MAX.into())
+        FieldKind::Integer(i64::MIN.into(), i64::MAX.into())
     );
-    assert_eq!(field("a.b.c.d").kind, Kind::Number(-128, 127));
-    assert_eq!(field("email.raw").longest, Some(256));
-    assert_eq!(field("person.id").nothing, ["none"]);
-    assert_eq!(field("listed").kind, Kind::Text);
-    assert_eq!(field("lines.by.id").nested.as_deref(), Some("lines"));
-    assert_eq!(field("_id").possible, 512);
-    assert_eq!(field("fixed.x").nested, None);
+    assert_eq!(field("a.b.c.d").kind, FieldKind::Integer(-128, 127));
+    assert_eq!(field("email.raw").ignore_above, Some(256));
+    assert_eq!(field("person.id").null_values, ["none"]);
+    assert_eq!(field("listed").kind, FieldKind::Keyword);
+    assert_eq!(field("lines.by.id").nested_path.as_deref(), Some("lines"));
+    assert_eq!(field("_id").max_bytes, 512);
+    assert_eq!(field("fixed.x").nested_path, None);
     // The mapping that OpenTelemetry data streams use.
-    assert!(field("attributes.customer.id").folded);
+    assert!(field("attributes.customer.id").normalized);
 }
 
 #[test]
-fn a_part_is_of_the_text_that_was_written() {
-    let sources = |name: &str| field(name).sources.into_iter().collect::<Vec<_>>();
+fn multi_field_source_is_parent_field() {
+    let sources = |name: &str| field(name).source_paths.into_iter().collect::<Vec<_>>();
     assert_eq!(sources("email.raw"), ["email"]);
     assert_eq!(sources("lines.by.id"), ["lines.by.id"]);
 }
 
 #[test]
-fn what_is_found_by_its_words_is_refused_with_its_exact_part() {
-    assert!(unusable("email").contains("use email.raw instead"));
-    assert!(unusable("note").contains("add a keyword subfield"));
-    assert!(unusable("price").contains("double"));
-    assert!(unusable("flat.id").contains("flat_object"));
-    assert!(unusable("person").contains("object"));
-    assert!(unusable("other").contains("use person.id instead"));
+fn rejects_inexact_field_types_with_remedy() {
+    assert!(rejection("email").contains("use email.raw instead"));
+    assert!(rejection("note").contains("add a keyword subfield"));
+    assert!(rejection("price").contains("double"));
+    assert!(rejection("flat.id").contains("flat_object"));
+    assert!(rejection("person").contains("object"));
+    assert!(rejection("other").contains("use person.id instead"));
 }
 
 #[test]
-fn a_field_that_isnt_indexed_isnt_one_that_nobody_has() {
+fn distinguishes_unindexed_from_missing_field() {
     for name in ["off.id", "fixed.y", "fixed.y.z", "bare"] {
-        assert!(unusable(name).contains("is not indexed"), "{name}");
+        assert!(rejection(name).contains("is not indexed"), "{name}");
     }
     for name in ["x", "person.x", "id.x", "email.x", "idx"] {
-        assert_eq!(seen(name), Found::Nothing, "{name}");
+        assert_eq!(lookup(name), FieldLookup::Missing, "{name}");
     }
-    let strictest = json!({"mappings": {"dynamic": "false"}});
+    let not_dynamic = json!({"mappings": {"dynamic": "false"}});
     assert!(matches!(
-        find("x", &json!({}), Some(&strictest)),
-        Found::Unusable(_)
+        lookup_field("x", &json!({}), Some(&not_dynamic)),
+        FieldLookup::Unusable(_)
     ));
-    assert_eq!(find("x", &json!({}), None), Found::Nothing);
+    assert_eq!(lookup_field("x", &json!({}), None), FieldLookup::Missing);
 }
 
 #[test]
-fn settings_of_the_index_count_where_the_field_has_none() {
+fn index_settings_provide_field_defaults() {
     let settings =
         json!({"index.mapping.ignore_above": "10", "index.mapping.ignore_malformed": "true"});
-    let Found::Field(id) = find("id", &settings, Some(&mapping())) else {
+    let FieldLookup::Searchable(id) = lookup_field("id", &settings, Some(&mapping())) else {
         panic!()
     };
-    assert!(id.malformed && id.longest.is_none());
-    let Found::Field(id) = find("person.id", &settings, Some(&mapping())) else {
+    assert!(id.ignore_malformed && id.ignore_above.is_none());
+    let FieldLookup::Searchable(id) = lookup_field("person.id", &settings, Some(&mapping())) else {
         panic!()
     };
-    assert_eq!(id.longest, Some(10));
+    assert_eq!(id.ignore_above, Some(10));
 }
 
-fn all(found: Vec<Found>) -> Result<(Field, Vec<&'static str>), FailureReason> {
-    let of = ["a-1", "a-2", "a-3"].into_iter().zip(found);
-    of_all("id", "a-*", of).map_err(|failure| failure.reason)
+fn merge(lookups: Vec<FieldLookup>) -> Result<(FieldMapping, Vec<&'static str>), FailureReason> {
+    let by_index = ["a-1", "a-2", "a-3"].into_iter().zip(lookups);
+    merge_across_indices("id", "a-*", by_index).map_err(|failure| failure.reason)
 }
 
 #[test]
-fn a_field_is_the_same_in_all_indices() {
-    let text = |longest| {
-        Found::Field(Field {
-            longest,
+fn requires_compatible_mappings_across_indices() {
+    let text = |ignore_above| {
+        FieldLookup::Searchable(FieldMapping {
+            ignore_above,
             ..field("listed")
         })
     };
-    let number = || Found::Field(field("id"));
-    let (both, without) = all(vec![text(Some(9)), Found::Nothing, text(None)]).unwrap();
-    assert_eq!((both.longest, without), (Some(9), vec!["a-2"]));
-    assert_eq!(all(vec![text(None), number()]), Err(FailureReason::Refused));
-    let off = Found::Unusable("why".into());
-    assert_eq!(all(vec![number(), off]), Err(FailureReason::Refused));
+    let number = || FieldLookup::Searchable(field("id"));
+    let (merged, missing_in) = merge(vec![text(Some(9)), FieldLookup::Missing, text(None)]).unwrap();
+    assert_eq!((merged.ignore_above, missing_in), (Some(9), vec!["a-2"]));
+    assert_eq!(merge(vec![text(None), number()]), Err(FailureReason::Refused));
+    let unusable = FieldLookup::Unusable("why".into());
+    assert_eq!(merge(vec![number(), unusable]), Err(FailureReason::Refused));
     assert_eq!(
-        all(vec![Found::Nothing, Found::Nothing]),
+        merge(vec![FieldLookup::Missing, FieldLookup::Missing]),
         Err(FailureReason::Missing)
     );
-    assert_eq!(all(vec![]), Err(FailureReason::Missing));
+    assert_eq!(merge(vec![]), Err(FailureReason::Missing));
 }

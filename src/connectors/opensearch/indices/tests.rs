@@ -11,46 +11,46 @@ fn rule() -> IndexErasure {
 }
 
 /// Resolves two indices, of which the second has this additional setting.
-fn indices(setting: &str, value: &str) -> Result<Indices, TargetError> {
+fn resolve_with(setting: &str, value: &str) -> Result<ResolvedIndices, TargetError> {
     let settings = json!({
         "orders-1": {"settings": {"index.uuid": "a", "index.replication.type": "DOCUMENT"}},
         "orders-2": {"settings": {"index.uuid": "b", setting: value}},
     });
     let mapping = json!({"mappings": {"properties": {"id": {"type": "keyword"}}}});
     let mappings = json!({"orders-1": mapping, "orders-2": mapping});
-    Indices::understand(&rule(), &settings, &mappings)
+    ResolvedIndices::parse(&rule(), &settings, &mappings)
 }
 
 #[test]
-fn settings_say_what_an_erasure_rests_on() {
-    let plain = indices("index.blocks.write", "false").unwrap();
+fn parses_replication_durability_and_retention_settings() {
+    let plain = resolve_with("index.blocks.write", "false").unwrap();
     assert_eq!(plain.blocked, BTreeMap::new());
-    assert!(!plain.by_segments && !plain.unsynced);
-    assert_eq!(plain.kept_days, 1);
+    assert!(!plain.segment_replication && !plain.async_translog);
+    assert_eq!(plain.retention_lease_days, 1);
     assert!(
-        indices("index.replication.type", "SEGMENT")
+        resolve_with("index.replication.type", "SEGMENT")
             .unwrap()
-            .by_segments
+            .segment_replication
     );
     assert!(
-        indices("index.translog.durability", "async")
+        resolve_with("index.translog.durability", "async")
             .unwrap()
-            .unsynced
+            .async_translog
     );
     assert!(
-        indices("index.translog.durability", "ASYNC")
+        resolve_with("index.translog.durability", "ASYNC")
             .unwrap()
-            .unsynced
+            .async_translog
     );
     let period = "index.soft_deletes.retention_lease.period";
     for (text, days) in [("12h", 1), ("60d", 60), ("25h", 2), ("-1", 1), ("x", 1)] {
-        assert_eq!(indices(period, text).unwrap().kept_days, days, "{text}");
+        assert_eq!(resolve_with(period, text).unwrap().retention_lease_days, days, "{text}");
     }
 }
 
 #[test]
-fn nothing_is_deleted_from_a_read_only_index() {
-    for (setting, value, word) in [
+fn read_only_index_is_blocked() {
+    for (setting, value, expected) in [
         ("index.blocks.write", "true", "remove its index.blocks"),
         ("index.blocks.read_only", "true", "remove its index.blocks"),
         (
@@ -61,36 +61,36 @@ fn nothing_is_deleted_from_a_read_only_index() {
         ("index.store.type", "remote_snapshot", "mounted"),
         ("index.store.type", "snapshot", "mounted"),
     ] {
-        let indices = indices(setting, value).unwrap();
-        let words = indices.blocked_words();
+        let indices = resolve_with(setting, value).unwrap();
+        let message = indices.blocked_message();
         assert!(
-            words.contains("orders-2") && words.contains(word),
-            "{words}"
+            message.contains("orders-2") && message.contains(expected),
+            "{message}"
         );
-        assert!(!words.contains("orders-1"));
+        assert!(!message.contains("orders-1"));
         assert_eq!(
-            indices.in_blocked(),
+            indices.blocked_query(),
             json!({"terms": {"_index": ["orders-2"]}})
         );
     }
 }
 
 #[test]
-fn an_index_that_searches_leave_out_or_others_fill_proves_nothing() {
+fn rejects_frozen_and_follower_indices() {
     for (setting, value) in [
         ("index.frozen", "true"),
         ("index.search.throttled", "true"),
         ("index.xpack.ccr.following_index", "true"),
         ("index.plugins.replication.follower.leader_index", "x"),
     ] {
-        let failure = indices(setting, value).unwrap_err();
+        let failure = resolve_with(setting, value).unwrap_err();
         assert_eq!(failure.reason, FailureReason::Refused);
         assert!(failure.detail.contains("orders-2"), "{failure}");
     }
 }
 
 #[test]
-fn a_question_for_mappings_has_no_special_character() {
+fn field_prefix_has_no_special_characters() {
     for (name, expected) in [
         ("customer.id", "customer"),
         ("@timestamp", "@timestamp"),
@@ -98,14 +98,14 @@ fn a_question_for_mappings_has_no_special_character() {
         ("a,b*", "a"),
         ("%", ""),
     ] {
-        assert_eq!(beginning(name), expected);
+        assert_eq!(field_prefix(name), expected);
     }
 }
 
 #[test]
-fn two_fields_are_of_one_element_if_the_list_is_nested() {
+fn multi_field_element_match_requires_nested_type() {
     let keyword = json!({"type": "keyword"});
-    let look = |kind: &str| {
+    let resolve = |kind: &str| {
         let members = json!({"type": kind, "properties": {"id": keyword, "type": keyword}});
         let mappings = json!({"a": {"mappings": {"properties": {"members": members}}}});
         let rule = IndexErasure {
@@ -114,15 +114,15 @@ fn two_fields_are_of_one_element_if_the_list_is_nested() {
             only: [("members.type".to_owned(), "customer".to_owned())].into(),
             take_out: Some("members".into()),
         };
-        Indices::understand(&rule, &json!({"a": {"settings": {}}}), &mappings)
+        ResolvedIndices::parse(&rule, &json!({"a": {"settings": {}}}), &mappings)
     };
-    assert!(look("nested").is_ok());
-    let failure = look("object").unwrap_err();
+    assert!(resolve("nested").is_ok());
+    let failure = resolve("object").unwrap_err();
     assert!(failure.reason == FailureReason::Refused && failure.detail.contains("type nested"));
 }
 
 #[test]
-fn no_index_is_a_missing_one() {
-    let none = Indices::understand(&rule(), &json!({}), &json!({})).unwrap_err();
-    assert_eq!(none.reason, FailureReason::Missing);
+fn pattern_without_indices_is_reported_missing() {
+    let failure = ResolvedIndices::parse(&rule(), &json!({}), &json!({})).unwrap_err();
+    assert_eq!(failure.reason, FailureReason::Missing);
 }

@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 
-use super::super::fields::{Found, find};
+use super::super::fields::{FieldLookup, lookup_field};
 use super::*;
 
 fn rule(fields: &[(&str, &str)]) -> IndexErasure {
@@ -16,7 +16,7 @@ fn rule(fields: &[(&str, &str)]) -> IndexErasure {
     }
 }
 
-fn fields() -> BTreeMap<String, Field> {
+fn fields() -> BTreeMap<String, FieldMapping> {
     let mapping = json!({"mappings": {"properties": {
         "id": {"type": "integer"},
         "loose": {"type": "integer", "ignore_malformed": true, "null_value": -1},
@@ -25,16 +25,16 @@ fn fields() -> BTreeMap<String, Field> {
         "n": {"type": "nested", "properties": {"a": {"type": "keyword"}, "b": {"type": "keyword"}}},
     }}});
     let names = ["id", "loose", "big", "email", "n.a", "n.b", "_id"];
-    let found = names.map(|name| match find(name, &json!({}), Some(&mapping)) {
-        Found::Field(field) => (name.to_owned(), field),
+    let mappings = names.map(|name| match lookup_field(name, &json!({}), Some(&mapping)) {
+        FieldLookup::Searchable(field) => (name.to_owned(), field),
         other => panic!("{name}: {other:?}"),
     });
-    found.into_iter().collect()
+    mappings.into_iter().collect()
 }
 
-fn query(rule: &IndexErasure, person: &[(&str, &str)]) -> Result<Value, TargetError> {
-    let person: Identifiers = person.iter().copied().collect();
-    of_person(rule, &fields(), &person).map(|query| query.filter)
+fn query(rule: &IndexErasure, identifiers: &[(&str, &str)]) -> Result<Value, TargetError> {
+    let identifiers: Identifiers = identifiers.iter().copied().collect();
+    subject_query(rule, &fields(), &identifiers).map(|query| query.filter)
 }
 
 /// Returns the terms that the query searches for in a field.
@@ -46,7 +46,7 @@ fn values(field: &str, identifier: &str) -> Result<Value, TargetError> {
 }
 
 #[test]
-fn an_identifier_is_a_value_of_the_fields_type() {
+fn converts_identifier_to_field_type() {
     assert_eq!(values("id", " 012").unwrap(), json!([12]));
     assert_eq!(values("id", "-7").unwrap(), json!([-7]));
     assert_eq!(
@@ -56,20 +56,20 @@ fn an_identifier_is_a_value_of_the_fields_type() {
     assert_eq!(values("email", "a* \"b\\").unwrap(), json!(["a* \"b\\"]));
     assert_eq!(values("email", " a").unwrap(), json!([" a", "a"]));
     // A value that the field cannot hold matches nothing.
-    for no in [
+    for invalid in [
         "abc",
         "2147483648",
         "1.0",
         "99999999999999999999999999999999999999999",
     ] {
-        assert_eq!(values("id", no).unwrap(), Value::Null, "{no}");
+        assert_eq!(values("id", invalid).unwrap(), Value::Null, "{invalid}");
     }
     assert_eq!(values("big", "-1").unwrap(), Value::Null);
     assert_eq!(values("_id", &"x".repeat(513)).unwrap(), Value::Null);
 }
 
 #[test]
-fn who_may_be_there_without_being_found_is_refused() {
+fn rejects_unindexed_and_null_value_identifiers() {
     for (field, identifier) in [
         ("email", "longer-than-20-characters"),
         ("loose", "abc"),
@@ -86,33 +86,33 @@ fn who_may_be_there_without_being_found_is_refused() {
 }
 
 #[test]
-fn all_fields_must_match_and_nested_ones_in_one_object() {
-    let both = rule(&[("id", "a"), ("n.a", "b"), ("n.b", "c")]);
-    let found = query(&both, &[("a", "1"), ("b", "x"), ("c", "y"), ("c", "z")]).unwrap();
+fn requires_all_fields_and_groups_nested_ones() {
+    let three_fields = rule(&[("id", "a"), ("n.a", "b"), ("n.b", "c")]);
+    let actual = query(&three_fields, &[("a", "1"), ("b", "x"), ("c", "y"), ("c", "z")]).unwrap();
     let nested = json!([{"terms": {"n.a": ["x"]}}, {"terms": {"n.b": ["y", "z"]}}]);
     let nested = json!({"nested": {"path": "n", "query": {"bool": {"filter": nested}}}});
     let expected = json!([{"terms": {"id": [1]}}, nested]);
-    assert_eq!(found, json!({"bool": {"filter": expected}}));
-    let lacking = query(&both, &[("a", "1"), ("b", "x")]).unwrap();
-    assert_eq!(lacking, json!({"match_none": {}}));
+    assert_eq!(actual, json!({"bool": {"filter": expected}}));
+    let incomplete = query(&three_fields, &[("a", "1"), ("b", "x")]).unwrap();
+    assert_eq!(incomplete, json!({"match_none": {}}));
 }
 
 #[test]
-fn only_the_kind_that_is_meant_is_found() {
+fn only_filter_restricts_query() {
     let mut orders = rule(&[("id", "a")]);
     orders.only = [("email".to_owned(), "customer".to_owned())].into();
-    let kind = json!({"terms": {"email": ["customer"]}});
-    let expected = json!([{"terms": {"id": [1]}}, kind]);
-    let found = query(&orders, &[("a", "1")]).unwrap();
-    assert_eq!(found, json!({"bool": {"filter": expected}}));
-    let all = json!({"bool": {"filter": [kind]}});
-    assert_eq!(of_kind(&orders, &fields()).unwrap(), Some(all));
-    assert_eq!(of_kind(&rule(&[("id", "a")]), &fields()).unwrap(), None);
+    let only_clause = json!({"terms": {"email": ["customer"]}});
+    let expected = json!([{"terms": {"id": [1]}}, only_clause]);
+    let actual = query(&orders, &[("a", "1")]).unwrap();
+    assert_eq!(actual, json!({"bool": {"filter": expected}}));
+    let only_query = json!({"bool": {"filter": [only_clause]}});
+    assert_eq!(only_filter_query(&orders, &fields()).unwrap(), Some(only_query));
+    assert_eq!(only_filter_query(&rule(&[("id", "a")]), &fields()).unwrap(), None);
     // A filter value that is invalid for the field is an error, not an empty result.
     orders.only = [("id".to_owned(), "customer".to_owned())].into();
     for failure in [
         query(&orders, &[("a", "1")]).unwrap_err(),
-        of_kind(&orders, &fields()).unwrap_err(),
+        only_filter_query(&orders, &fields()).unwrap_err(),
     ] {
         assert!(
             failure.reason == FailureReason::Refused
@@ -122,33 +122,33 @@ fn only_the_kind_that_is_meant_is_found() {
 }
 
 #[test]
-fn an_element_is_known_by_what_was_written() {
+fn element_conditions_use_source_paths() {
     let mut visits = rule(&[("n.a", "a"), ("n.b", "b")]);
     visits.take_out = Some("n".into());
-    let person: Identifiers = [("a", "x"), ("b", "y")].into_iter().collect();
-    let query = of_person(&visits, &fields(), &person).unwrap();
+    let identifiers: Identifiers = [("a", "x"), ("b", "y")].into_iter().collect();
+    let query = subject_query(&visits, &fields(), &identifiers).unwrap();
     let element = json!([
         {"paths": ["a"], "texts": ["x"], "folded": false},
         {"paths": ["b"], "texts": ["y"], "folded": false},
     ]);
-    assert_eq!(json!(query.element), element);
-    assert_eq!(people_per_query(&visits), 102);
+    assert_eq!(json!(query.element_conditions), element);
+    assert_eq!(subjects_per_query(&visits), 102);
     visits.fields.insert("id".into(), "a".into());
-    assert_eq!(people_per_query(&visits), 1);
+    assert_eq!(subjects_per_query(&visits), 1);
 }
 
 #[test]
-fn nobody_is_not_everybody() {
-    let nobody = json!({"match_none": {}});
-    assert_eq!(any_of(&[]), nobody);
-    assert_eq!(query(&rule(&[]), &[("a", "1")]).unwrap(), nobody);
-    assert_eq!(people_per_query(&rule(&[("a", "a")])), 170);
+fn empty_query_matches_nothing() {
+    let match_none = json!({"match_none": {}});
+    assert_eq!(any_of(&[]), match_none);
+    assert_eq!(query(&rule(&[]), &[("a", "1")]).unwrap(), match_none);
+    assert_eq!(subjects_per_query(&rule(&[("a", "a")])), 170);
 }
 
 proptest! {
     /// Any identifier appears in the query as a literal term.
     #[test]
-    fn an_identifier_is_only_a_value(text in "\\PC{1,10}|[*?\\\\\"{}\\x00-\\x1f]{1,10}") {
+    fn identifier_is_always_a_literal_term(text in "\\PC{1,10}|[*?\\\\\"{}\\x00-\\x1f]{1,10}") {
         prop_assume!(!trim(&text).is_empty());
         let values = values("_id", &text).unwrap();
         prop_assert!(values.as_array().unwrap().contains(&json!(text)));

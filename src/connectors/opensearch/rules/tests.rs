@@ -3,36 +3,36 @@
 use super::*;
 
 #[test]
-fn an_alias_may_show_only_a_part() {
-    let aliases = |more: Value| json!({"orders-1": {"aliases": {"sales": {}}}, "orders-2": {"aliases": {"sales": more}}});
-    assert!(!is_part(&aliases(json!({})), "sales"));
-    assert!(!is_part(&aliases(json!({"index_routing": "1"})), "sales"));
-    assert!(is_part(&aliases(json!({"search_routing": "1"})), "sales"));
-    assert!(is_part(
+fn detects_filtered_alias() {
+    let aliases = |alias: Value| json!({"orders-1": {"aliases": {"sales": {}}}, "orders-2": {"aliases": {"sales": alias}}});
+    assert!(!is_filtered_alias(&aliases(json!({})), "sales"));
+    assert!(!is_filtered_alias(&aliases(json!({"index_routing": "1"})), "sales"));
+    assert!(is_filtered_alias(&aliases(json!({"search_routing": "1"})), "sales"));
+    assert!(is_filtered_alias(
         &aliases(json!({"filter": {"term": {"a": 1}}})),
         "sales"
     ));
-    assert!(!is_part(&aliases(json!({"filter": {}})), "orders-2"));
-    assert!(!is_part(&json!({}), "sales"));
+    assert!(!is_filtered_alias(&aliases(json!({"filter": {}})), "orders-2"));
+    assert!(!is_filtered_alias(&json!({}), "sales"));
 }
 
 #[test]
-fn omissions_accepted_by_their_earlier_text_stay_accepted() {
+fn findings_match_their_legacy_text() {
     let finding = filtered_alias("sales");
-    let earlier = "alias sales shows only a part of its indices (filter or search_routing), and people stay in the others: name the \
+    let legacy = "alias sales shows only a part of its indices (filter or search_routing), and people stay in the others: name the \
         indices themselves";
-    assert!(finding.matches_acceptance(earlier), "{finding:?}");
-    let without = ["a", "b", "c"].map(|index| ("id".to_owned(), index.to_owned()));
-    let indices = Indices {
+    assert!(finding.matches_acceptance(legacy), "{finding:?}");
+    let missing_fields = ["a", "b", "c"].map(|index| ("id".to_owned(), index.to_owned()));
+    let indices = ResolvedIndices {
         fields: BTreeMap::new(),
         blocked: BTreeMap::new(),
-        without: without.into(),
-        by_segments: false,
-        unsynced: false,
-        kept_days: 1,
-        ignoring: false,
+        missing_fields: missing_fields.into(),
+        segment_replication: false,
+        async_translog: false,
+        retention_lease_days: 1,
+        ignores_excess_fields: false,
     };
-    let finding = of_indices(&indices, "*").remove(0);
-    let earlier = "index a, b, c has no field id, so nobody is found there: if it has people's data, give it a rule of its own";
-    assert!(finding.matches_acceptance(earlier), "{finding:?}");
+    let finding = index_findings(&indices, "*").remove(0);
+    let legacy = "index a, b, c has no field id, so nobody is found there: if it has people's data, give it a rule of its own";
+    assert!(finding.matches_acceptance(legacy), "{finding:?}");
 }

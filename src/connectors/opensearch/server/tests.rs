@@ -3,9 +3,9 @@
 use super::*;
 
 #[test]
-fn a_url_is_one_of_a_server() {
+fn rejects_invalid_url_without_echoing_it() {
     let limits = ConnectorLimits::default();
-    let server = |url: &str| Server::new(url.to_owned(), None, &limits).err();
+    let url_failure = |url: &str| OpenSearchClient::new(url.to_owned(), None, &limits).err();
     for url in [
         "",
         "search:9200",
@@ -14,9 +14,9 @@ fn a_url_is_one_of_a_server() {
         "https://u:p@/",
         "https://u:p%@search:port",
     ] {
-        let failure = server(url).unwrap();
+        let failure = url_failure(url).unwrap();
         assert_eq!(failure.reason, FailureReason::Credentials, "{url}");
         assert!(!failure.detail.contains("search"), "{failure}");
     }
-    assert_eq!(server("http://u:p%40@search:9200/below/\n"), None);
+    assert_eq!(url_failure("http://u:p%40@search:9200/below/\n"), None);
 }

@@ -14,8 +14,8 @@ pub const INFO: &str = "# Server\r\nredis_version:7.0.15\r\nrun_id:abc\r\nserver
     # Cluster\r\ncluster_enabled:0\r\n";
 
 /// Parses `INFO` after applying these text replacements.
-pub fn server(changes: &[(&str, &str)]) -> Server {
-    Server::understand(&info(changes), Timestamp::UNIX_EPOCH).unwrap()
+pub fn server_with(changes: &[(&str, &str)]) -> ServerInfo {
+    ServerInfo::parse(&info(changes), Timestamp::UNIX_EPOCH).unwrap()
 }
 
 fn info(changes: &[(&str, &str)]) -> String {
@@ -28,11 +28,11 @@ fn info(changes: &[(&str, &str)]) -> String {
 }
 
 #[test]
-fn a_primary_is_one_that_says_so() {
-    let primary = server(&[]);
+fn accepts_only_standalone_primary() {
+    let primary = server_with(&[]);
     assert_eq!(primary.run_id, "abc");
-    assert_eq!(primary.at.as_second(), 1_700_000_060);
-    for (info, reason, words) in [
+    assert_eq!(primary.time.as_second(), 1_700_000_060);
+    for (info, reason, expected) in [
         (
             info(&[("role:master", "role:slave")]),
             FailureReason::Refused,
@@ -46,15 +46,15 @@ fn a_primary_is_one_that_says_so() {
         (String::new(), FailureReason::Protocol, "INFO"),
         ("redis_version:1\r\n".to_owned(), FailureReason::Protocol, "INFO"),
     ] {
-        let failure = Server::understand(&info, Timestamp::UNIX_EPOCH).unwrap_err();
+        let failure = ServerInfo::parse(&info, Timestamp::UNIX_EPOCH).unwrap_err();
         assert_eq!(failure.reason, reason);
-        assert!(failure.detail.contains(words), "{failure}");
+        assert!(failure.detail.contains(expected), "{failure}");
     }
 }
 
 #[test]
-fn a_snapshot_is_there_unless_the_server_shows_that_there_is_none() {
-    assert!(!server(&[]).snapshot.there);
+fn snapshot_may_exist_unless_ruled_out() {
+    assert!(!server_with(&[]).snapshot.may_exist);
     for (old, new) in [
         ("rdb_saves:0", "rdb_saves:1"),
         ("rdb_bgsave_in_progress:0", "rdb_bgsave_in_progress:1"),
@@ -74,70 +74,70 @@ fn a_snapshot_is_there_unless_the_server_shows_that_there_is_none() {
         // The server loads the AOF and reports nothing about a snapshot.
         ("aof_enabled:0", "aof_enabled:1"),
     ] {
-        assert!(server(&[(old, new)]).snapshot.there, "{new}");
+        assert!(server_with(&[(old, new)]).snapshot.may_exist, "{new}");
     }
 }
 
 #[test]
-fn a_snapshot_is_guessed_where_a_server_says_too_little() {
-    let earlier = [
+fn assumes_snapshot_when_fields_are_missing() {
+    let before_redis_7 = [
         ("rdb_saves:0\r\n", ""),
         ("rdb_last_load_keys_loaded:0\r\n", ""),
         ("rdb_last_load_keys_expired:0\r\n", ""),
     ];
-    let guessed = server(&earlier).snapshot;
-    assert!(guessed.there && guessed.guessed);
+    let assumed = server_with(&before_redis_7).snapshot;
+    assert!(assumed.may_exist && assumed.assumed);
     let saved = ("save_time:1700000000", "save_time:1700000030");
-    let known = server(&[&earlier[..], &[saved]].concat()).snapshot;
-    assert!(known.there && !known.guessed);
-    assert!(!server(&[]).snapshot.guessed);
+    let confirmed = server_with(&[&before_redis_7[..], &[saved]].concat()).snapshot;
+    assert!(confirmed.may_exist && !confirmed.assumed);
+    assert!(!server_with(&[]).snapshot.assumed);
 }
 
 #[test]
-fn a_hosted_server_doesnt_tell_of_its_copies() {
-    let build = |id: &str| {
+fn detects_managed_service() {
+    let is_managed_build = |id: &str| {
         let version = format!("redis_version:7.0.15\r\nredis_build_id:{id}");
-        server(&[("redis_version:7.0.15", &version)]).hides_copies
+        server_with(&[("redis_version:7.0.15", &version)]).is_managed
     };
-    assert!(!server(&[]).hides_copies && !build("ae4d7c971a948f0"));
+    assert!(!server_with(&[]).is_managed && !is_managed_build("ae4d7c971a948f0"));
     // The build ID of Redis Cloud.
-    assert!(build(&"0".repeat(40)));
+    assert!(is_managed_build(&"0".repeat(40)));
     // Amazon's servers have the build ID 0 and report all fields.
-    assert!(!build("0"));
-    for said in ["connected_slaves:0\r\n", "aof_enabled:0\r\n"] {
-        assert!(server(&[(said, "")]).hides_copies, "{said}");
+    assert!(!is_managed_build("0"));
+    for omitted_field in ["connected_slaves:0\r\n", "aof_enabled:0\r\n"] {
+        assert!(server_with(&[(omitted_field, "")]).is_managed, "{omitted_field}");
     }
 }
 
 #[test]
-fn a_log_is_there_that_was_switched_off_while_the_server_ran() {
-    let off = server(&[]).log;
-    assert!(!off.on && !off.there);
-    let on = server(&[("aof_enabled:0", "aof_enabled:1")]).log;
-    assert!(on.on && on.there);
-    let left = server(&[(
+fn aof_still_exists_after_being_disabled() {
+    let never_enabled = server_with(&[]).aof;
+    assert!(!never_enabled.enabled && !never_enabled.exists);
+    let enabled = server_with(&[("aof_enabled:0", "aof_enabled:1")]).aof;
+    assert!(enabled.enabled && enabled.exists);
+    let disabled = server_with(&[(
         "aof_last_rewrite_time_sec:-1",
         "aof_last_rewrite_time_sec:0",
     )])
-    .log;
-    assert!(!left.on && left.there);
+    .aof;
+    assert!(!disabled.enabled && disabled.exists);
 }
 
 #[test]
-fn replicas_say_how_far_they_are() {
+fn parses_replica_offsets() {
     let two = "connected_slaves:2\r\nslave0:ip=::1,port=1,state=online,offset=90,lag=0\r\n\
                slave1:ip=127.0.0.1,port=1,state=online,offset=70,lag=1,type=replica";
-    let two = server(&[("connected_slaves:0", two)]);
-    assert_eq!(two.replicas, [Some(90), Some(70)]);
+    let two = server_with(&[("connected_slaves:0", two)]);
+    assert_eq!(two.replica_offsets, [Some(90), Some(70)]);
     assert_eq!(
-        [two.followers(60), two.followers(90), two.followers(91)],
+        [two.replicas_at_offset(60), two.replicas_at_offset(90), two.replicas_at_offset(91)],
         [2, 1, 0]
     );
     // One replica in its initial sync, and one without a line of its own.
-    let filled = "connected_slaves:2\r\nslave0:ip=::1,port=1,state=send_bulk,offset=0,lag=0";
-    let filled = server(&[("connected_slaves:0", filled), ("offset:90", "offset:0")]);
-    assert_eq!(filled.replicas, [None, None]);
-    assert_eq!(filled.followers(0), 0);
-    assert!(!filled.replica_away && !server(&[]).replica_away);
-    assert!(server(&[("backlog_active:0", "backlog_active:1")]).replica_away);
+    let syncing = "connected_slaves:2\r\nslave0:ip=::1,port=1,state=send_bulk,offset=0,lag=0";
+    let syncing = server_with(&[("connected_slaves:0", syncing), ("offset:90", "offset:0")]);
+    assert_eq!(syncing.replica_offsets, [None, None]);
+    assert_eq!(syncing.replicas_at_offset(0), 0);
+    assert!(!syncing.replica_disconnected && !server_with(&[]).replica_disconnected);
+    assert!(server_with(&[("backlog_active:0", "backlog_active:1")]).replica_disconnected);
 }
