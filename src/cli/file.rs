@@ -25,7 +25,7 @@ use super::output::{OutputArgs, OutputFormat, json_text};
 use super::{ClusterArgs, requests};
 use domicile_api::names::rights::FRONT_DESK;
 use domicile_api::rights_workflow::RightsWorkflow;
-use domicile_rights::gateway::validate::RECEIVED_AGO_MAX;
+use domicile_rights::gateway::validate::MAX_RECEIPT_AGE;
 use domicile_rules::deadlines::PrivacyRequestKind;
 use domicile_table::grid::BYTES_MAX;
 use domicile_table::open::too_large;
@@ -139,7 +139,7 @@ pub fn facts(workflow: &RightsWorkflow, now: Timestamp) -> Facts {
         identifiers: workflow.spec.identifiers.clone(),
         regimes: workflow.spec.regimes.clone(),
         needs: needs.collect(),
-        days_ago_max: i64::try_from(RECEIVED_AGO_MAX.as_secs() / 86_400).unwrap_or_default(),
+        days_ago_max: i64::try_from(MAX_RECEIPT_AGE.as_secs() / 86_400).unwrap_or_default(),
         now,
     }
 }

@@ -10,7 +10,7 @@ use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::get;
-use domicile_rights::gateway::serve::Phase;
+use domicile_rights::gateway::serve::ServerPhase;
 use domicile_shared::telemetry;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::encoding::text::encode;
@@ -93,7 +93,7 @@ pub struct View {
     pub desk: Arc<Desk>,
     pub metrics: Arc<Metrics>,
     /// The server's shutdown phase.
-    pub phase: watch::Receiver<Phase>,
+    pub phase: watch::Receiver<ServerPhase>,
 }
 
 /// Returns the routes for probes and metrics. They are served over plain HTTP and expose no
@@ -111,7 +111,7 @@ pub fn router(view: View) -> Router {
 
 async fn readyz(State(view): State<View>) -> (StatusCode, &'static str) {
     let away = StatusCode::SERVICE_UNAVAILABLE;
-    if *view.phase.borrow() != Phase::Serving {
+    if *view.phase.borrow() != ServerPhase::Serving {
         (away, "shutting down\n")
     } else if view.desk.is_ready() {
         (StatusCode::OK, "ready\n")

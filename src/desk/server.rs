@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use domicile_rights::gateway::Addresses;
-use domicile_rights::gateway::auth::questions::Subject;
-use domicile_rights::gateway::serve::{Bounds, Phase, Server};
+use domicile_rights::gateway::ListenAddresses;
+use domicile_rights::gateway::auth::questions::ReviewScope;
+use domicile_rights::gateway::serve::{ConnectionLimits, ServerPhase, HttpServer};
 use domicile_rights::gateway::tls;
 use domicile_shared::log_line::set_process_field;
 use kube::{Client, Config};
@@ -28,13 +28,13 @@ use crate::sign_in::{SignIn, SignInConfig};
 use crate::state::Desk;
 
 /// Each visible page polls every few seconds, and each browser opens several connections.
-const PAGES: Bounds = Bounds {
-    connections: 1_024,
-    age: Duration::from_secs(300),
+const PAGES: ConnectionLimits = ConnectionLimits {
+    max_connections: 1_024,
+    max_age: Duration::from_secs(300),
 };
-const PROBES: Bounds = Bounds {
-    connections: 32,
-    age: Duration::from_secs(60),
+const PROBES: ConnectionLimits = ConnectionLimits {
+    max_connections: 32,
+    max_age: Duration::from_secs(60),
 };
 /// How long shutdown waits for in-flight requests.
 const FINISH: Duration = Duration::from_secs(10);
@@ -56,7 +56,7 @@ pub async fn run_with(
     args: Args,
     client: Client,
     stop: CancellationToken,
-    listening: impl FnOnce(Addresses),
+    listening: impl FnOnce(ListenAddresses),
 ) -> anyhow::Result<()> {
     let settings = Arc::new(args.read()?);
     let workflow = &settings.workflow;
@@ -68,7 +68,7 @@ pub async fn run_with(
     );
     let sign_in = Arc::new(SignIn::new(SignInConfig {
         client,
-        subject: Subject {
+        subject: ReviewScope {
             namespace: workflow.namespace.clone(),
             workflow: workflow.name.clone(),
             audiences: args.audiences.clone(),
@@ -82,7 +82,7 @@ pub async fn run_with(
     let desk = desk.second_person(&settings.desk.second_person);
     let desk = desk.with_identifier_labels(settings.desk.identifier_labels.clone());
     let desk = Arc::new(desk.with_letters(&args.letters));
-    let tls = tls::follow(args.certificates(&settings))?;
+    let tls = tls::load_and_watch(args.certificates(&settings))?;
     let names = Names {
         origin: settings.desk.origin().map(str::to_owned),
         is_at: Arc::new(move |host| settings.is_at(host)),
@@ -91,14 +91,14 @@ pub async fn run_with(
     let app = sign_in.attach(pages::router(desk.clone()));
 
     let (https, http) = (bind(args.https).await?, bind(args.http).await?);
-    listening(Addresses {
+    listening(ListenAddresses {
         https: https.local_addr()?,
         http: http.local_addr()?,
     });
-    let (phase_tx, phase) = watch::channel(Phase::Serving);
+    let (phase_tx, phase) = watch::channel(ServerPhase::Serving);
     // The probe server runs until the process exits, so that probes can observe the shutdown.
-    let (_probing, forever) = watch::channel(Phase::Serving);
-    let probes = Server {
+    let (_probing, forever) = watch::channel(ServerPhase::Serving);
+    let probes = HttpServer {
         listener: http,
         tls: None,
         app: metrics::router(View {
@@ -106,15 +106,15 @@ pub async fn run_with(
             metrics: metrics.clone(),
             phase: phase.clone(),
         }),
-        bounds: PROBES,
+        limits: PROBES,
         phase: forever,
         metrics: None,
     };
-    let server = Server {
+    let server = HttpServer {
         listener: https,
         tls: Some(tls),
         app: guarded(app, names, metrics),
-        bounds: PAGES,
+        limits: PAGES,
         phase,
         metrics: None,
     };
@@ -129,10 +129,10 @@ pub async fn run_with(
         _ = &mut serving => anyhow::bail!("the HTTPS server stopped unexpectedly"),
     }
     info!("shutting down: readiness probe now fails");
-    phase_tx.send_replace(Phase::Leaving);
+    phase_tx.send_replace(ServerPhase::Draining);
     // Keep serving until load balancers have removed this pod.
     sleep(Duration::from_secs(args.leave_seconds)).await;
-    phase_tx.send_replace(Phase::Closing);
+    phase_tx.send_replace(ServerPhase::Closing);
     if timeout(FINISH, &mut serving).await.is_err() {
         warn!("timed out waiting for in-flight HTTP requests during shutdown");
         serving.abort();

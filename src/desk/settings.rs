@@ -95,9 +95,9 @@ impl Args {
         let own = settings.desk.certificate_from.as_ref();
         let host = own.and_then(|_| settings.host());
         TlsFiles {
-            serving: self.serving.clone(),
+            serving_dir: self.serving.clone(),
             client_ca: None,
-            own: host.map(|host| (host.to_owned(), self.certificate.clone())),
+            sni_host: host.map(|host| (host.to_owned(), self.certificate.clone())),
         }
     }
 }

@@ -16,7 +16,7 @@ use domicile_ledger::instances::{ReadResult, LedgerReader};
 use domicile_ledger::model::PrivacyRequestKind;
 use domicile_ledger::workflow_file::Workflow;
 use domicile_ledger::{Ledger, WorkNotifier};
-use domicile_rights::gateway::api::archive::AT_A_TIME;
+use domicile_rights::gateway::api::archive::MAX_CONCURRENT_DOWNLOADS;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 use tracing::{info, warn};
@@ -90,7 +90,7 @@ impl Desk {
             writing,
             keys: keys.to_owned(),
             letters: PathBuf::new(),
-            copies: Arc::new(Semaphore::new(AT_A_TIME)),
+            copies: Arc::new(Semaphore::new(MAX_CONCURRENT_DOWNLOADS)),
             tables: Arc::new(Semaphore::new(TABLES)),
             counting: Semaphore::new(1),
             reception,

@@ -14,16 +14,16 @@ use uuid::Uuid;
 
 /// Displays request IDs separated by spaces, so that one log line can cover a whole batch.
 #[derive(Clone, Debug)]
-pub struct Requests<I>(pub I);
+pub struct RequestIds<I>(pub I);
 
-impl<I: Iterator<Item = Uuid> + Clone> Requests<I> {
+impl<I: Iterator<Item = Uuid> + Clone> RequestIds<I> {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.clone().next().is_none()
     }
 }
 
-impl<I: Iterator<Item = Uuid> + Clone> fmt::Display for Requests<I> {
+impl<I: Iterator<Item = Uuid> + Clone> fmt::Display for RequestIds<I> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (n, id) in self.0.clone().enumerate() {
             write!(f, "{}{id}", if n == 0 { "" } else { " " })?;
@@ -41,18 +41,18 @@ pub fn target_span(target: &str) -> Span {
 /// Creates the span for one batch of requests.
 #[must_use]
 pub fn batch_span(requests: impl Iterator<Item = Uuid> + Clone) -> Span {
-    error_span!("batch", request = %Requests(requests))
+    error_span!("batch", request = %RequestIds(requests))
 }
 
 /// Creates the span for one HTTP request to the gateway. `route` is the path template from the
 /// OpenAPI document.
 #[must_use]
-pub fn call_span(method: &'static str, route: &str) -> Span {
+pub fn http_request_span(method: &'static str, route: &str) -> Span {
     error_span!("call", method, route, request = field::Empty)
 }
 
 /// Records the request ID in the current span. Call this only for an ID that exists in the ledger.
-pub fn call_is_about(request: Uuid) {
+pub fn record_request_id(request: Uuid) {
     Span::current().record("request", field::display(request));
 }
 
@@ -61,13 +61,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_are_whole_words() {
+    fn separates_ids_with_spaces() {
         let ids = [1, 2].map(Uuid::from_u128);
-        let both = Requests(ids.into_iter()).to_string();
+        let formatted = RequestIds(ids.into_iter()).to_string();
         assert_eq!(
-            both,
+            formatted,
             "00000000-0000-0000-0000-000000000001 00000000-0000-0000-0000-000000000002"
         );
-        assert_eq!(Requests(ids.into_iter().take(0)).to_string(), "");
+        assert_eq!(RequestIds(ids.into_iter().take(0)).to_string(), "");
     }
 }

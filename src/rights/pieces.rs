@@ -14,12 +14,12 @@
 use std::io;
 
 /// Size of a chunk. Only the last chunk of an export may be smaller.
-pub const PIECE: usize = 256 << 10;
+pub const CHUNK_BYTES: usize = 256 << 10;
 /// Maximum size of a record. A larger record is exported as a file, so that readers need not buffer
 /// it whole.
-pub const RECORD: usize = 1 << 20;
+pub const MAX_RECORD_BYTES: usize = 1 << 20;
 /// Size of a frame's tag and length.
-const HEAD: usize = 5;
+const FRAME_HEADER_BYTES: usize = 5;
 
 /// A decoded frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub enum Frame {
 /// The first byte of a frame, which identifies the [`Frame`] variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Tag {
+pub enum FrameTag {
     Collection = b'c',
     Record = b'r',
     File = b'f',
@@ -45,7 +45,7 @@ pub enum Tag {
 }
 
 /// Appends a frame to `stream`. `content` must not exceed [`MAX_RECORD_BYTES`].
-pub fn write(stream: &mut Vec<u8>, tag: Tag, content: &[u8]) {
+pub fn write_frame(stream: &mut Vec<u8>, tag: FrameTag, content: &[u8]) {
     let length = u32::try_from(content.len()).unwrap_or(u32::MAX);
     stream.push(tag as u8);
     stream.extend_from_slice(&length.to_be_bytes());
@@ -54,55 +54,55 @@ pub fn write(stream: &mut Vec<u8>, tag: Tag, content: &[u8]) {
 
 /// Decodes frames from a sequence of chunks.
 #[derive(Default)]
-pub struct Frames {
-    stream: Vec<u8>,
-    read: usize,
+pub struct FrameDecoder {
+    buffer: Vec<u8>,
+    position: usize,
 }
 
-impl Frames {
+impl FrameDecoder {
     /// Appends the next chunk.
-    pub fn add(&mut self, piece: &[u8]) {
-        self.stream.drain(..self.read);
-        self.read = 0;
-        self.stream.extend_from_slice(piece);
+    pub fn push_chunk(&mut self, chunk: &[u8]) {
+        self.buffer.drain(..self.position);
+        self.position = 0;
+        self.buffer.extend_from_slice(chunk);
     }
 
     /// Returns the next frame, or `None` if the buffered input has no complete frame. Fails if the
     /// input is malformed.
     pub fn next_frame(&mut self) -> io::Result<Option<Frame>> {
-        let rest = self.stream.get(self.read..).unwrap_or_default();
-        let Some((&[tag, a, b, c, d], content)) = rest.split_first_chunk::<HEAD>() else {
+        let rest = self.buffer.get(self.position..).unwrap_or_default();
+        let Some((&[tag, a, b, c, d], content)) = rest.split_first_chunk::<FRAME_HEADER_BYTES>() else {
             return Ok(None);
         };
         let length = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
-        if length > RECORD {
-            return Err(malformed());
+        if length > MAX_RECORD_BYTES {
+            return Err(malformed_export());
         }
         let Some(content) = content.get(..length) else {
             return Ok(None);
         };
         let content = content.to_vec();
-        self.read += HEAD + length;
-        let name = |content| String::from_utf8(content).map_err(|_| malformed());
+        self.position += FRAME_HEADER_BYTES + length;
+        let decode_name = |content| String::from_utf8(content).map_err(|_| malformed_export());
         Ok(Some(match tag {
-            b'c' => Frame::Collection(name(content)?),
+            b'c' => Frame::Collection(decode_name(content)?),
             b'r' => Frame::Record(content),
-            b'f' => Frame::File(name(content)?),
+            b'f' => Frame::File(decode_name(content)?),
             b'b' => Frame::Bytes(content),
-            _ => return Err(malformed()),
+            _ => return Err(malformed_export()),
         }))
     }
 
     /// Returns whether all input has been consumed, so that no partial frame remains.
     #[must_use]
-    pub fn is_whole(&self) -> bool {
-        self.read == self.stream.len()
+    pub fn is_at_frame_boundary(&self) -> bool {
+        self.position == self.buffer.len()
     }
 }
 
 /// Returns the error for an export that cannot be decoded.
 #[must_use]
-pub fn malformed() -> io::Error {
+pub fn malformed_export() -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
         "the export's stored chunks are malformed",
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn frame() -> impl Strategy<Value = Frame> {
+    fn arbitrary_frame() -> impl Strategy<Value = Frame> {
         let bytes = || prop::collection::vec(any::<u8>(), 0..40);
         prop_oneof![
             ".{0,9}".prop_map(Frame::Collection),
@@ -124,14 +124,14 @@ mod tests {
         ]
     }
 
-    fn write_all(frames: &[Frame]) -> Vec<u8> {
+    fn encode_frames(frames: &[Frame]) -> Vec<u8> {
         let mut stream = Vec::new();
         for frame in frames {
             match frame {
-                Frame::Collection(name) => write(&mut stream, Tag::Collection, name.as_bytes()),
-                Frame::Record(json) => write(&mut stream, Tag::Record, json),
-                Frame::File(name) => write(&mut stream, Tag::File, name.as_bytes()),
-                Frame::Bytes(bytes) => write(&mut stream, Tag::Bytes, bytes),
+                Frame::Collection(name) => write_frame(&mut stream, FrameTag::Collection, name.as_bytes()),
+                Frame::Record(json) => write_frame(&mut stream, FrameTag::Record, json),
+                Frame::File(name) => write_frame(&mut stream, FrameTag::File, name.as_bytes()),
+                Frame::Bytes(bytes) => write_frame(&mut stream, FrameTag::Bytes, bytes),
             }
         }
         stream
@@ -139,23 +139,23 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read_however_it_is_cut(frames in prop::collection::vec(frame(), 0..20), piece in 1usize..60) {
-            let (mut reader, mut read) = (Frames::default(), Vec::new());
-            for piece in write_all(&frames).chunks(piece) {
-                reader.add(piece);
-                while let Some(frame) = reader.next_frame().unwrap() {
-                    read.push(frame);
+        fn frames_round_trip_for_any_chunk_size(frames in prop::collection::vec(arbitrary_frame(), 0..20), chunk in 1usize..60) {
+            let (mut decoder, mut decoded) = (FrameDecoder::default(), Vec::new());
+            for chunk in encode_frames(&frames).chunks(chunk) {
+                decoder.push_chunk(chunk);
+                while let Some(frame) = decoder.next_frame().unwrap() {
+                    decoded.push(frame);
                 }
             }
-            prop_assert!(reader.is_whole());
-            prop_assert_eq!(read, frames);
+            prop_assert!(decoder.is_at_frame_boundary());
+            prop_assert_eq!(decoded, frames);
         }
 
         #[test]
-        fn anything_else_is_an_error_or_frames(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-            let mut reader = Frames::default();
-            reader.add(&bytes);
-            while let Ok(Some(_)) = reader.next_frame() {}
+        fn decoding_arbitrary_bytes_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+            let mut decoder = FrameDecoder::default();
+            decoder.push_chunk(&bytes);
+            while let Ok(Some(_)) = decoder.next_frame() {}
         }
     }
 }

@@ -287,7 +287,7 @@ fn add_peer_messages(names: &mut Names) {
 fn current_names() -> Names {
     let mut names = Names::new();
     let gateway =
-        serde_json::to_value(domicile::rights::gateway::api::document()).expect("valid JSON");
+        serde_json::to_value(domicile::rights::gateway::api::openapi_document()).expect("valid JSON");
     add_openapi(&mut names, "gateway", &gateway);
     let webhook = serde_yaml::from_str(&read("docs/webhook/openapi.yaml")).expect("valid YAML");
     add_openapi(&mut names, "webhook", &webhook);

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cli::gateway_session::{GatewaySession, TOKEN_SECONDS};
 use domicile_api::rights_workflow::Regime;
-use domicile_rights::gateway::api::BULK_MAX;
+use domicile_rights::gateway::api::MAX_BULK_REQUESTS;
 use domicile_table::requests::Request;
 use domicile_table::results::{Outcome, Submissions};
 
@@ -98,7 +98,7 @@ pub async fn file(
 fn bulk(left: &[(u32, &Request)], terms: &Terms<'_>) -> (Value, usize) {
     let now = jiff::Timestamp::now();
     let (mut all, mut bytes) = (Vec::new(), 0);
-    for (_, request) in left.iter().take(BULK_MAX) {
+    for (_, request) in left.iter().take(MAX_BULK_REQUESTS) {
         let item = json!({
             "request": request.body(terms.channel, terms.laws, now),
             "idempotencyKey": request.key(),

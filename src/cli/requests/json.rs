@@ -67,7 +67,7 @@ fn counts(tally: &Tally) -> Value {
         "endedLastDay": tally.ended,
         "targets": targets,
         "needsAction": {
-            "omissions": tally.held, "noMatch": tally.nobody_found(), "manual": tally.by_hand(), "delivery": tally.in_state("ready"),
+            "omissions": tally.held, "noMatch": tally.awaiting_no_match_review(), "manual": tally.awaiting_manual_execution(), "delivery": tally.count_in_state("ready"),
         },
         "findings": findings,
     })

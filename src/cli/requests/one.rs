@@ -119,7 +119,7 @@ fn wrong(target: &TargetTally, picture: &Picture, now: Timestamp) -> Vec<String>
         let mut lines = vec![format!(
             "target {name} was removed from the workflow, but requests are still waiting for it ({}). Add the target back, or retire it \
              with the reason switched-off, renamed or erased-by-hand:",
-            target.undone()
+            target.pending_steps()
         )];
         lines.extend(retire_command(&target.target, picture));
         return lines;
@@ -172,18 +172,18 @@ fn waiting(page: &mut Page, tally: &Tally) {
              the workflow's spec.acceptedOmissions",
         ),
         (
-            tally.nobody_found(),
+            tally.awaiting_no_match_review(),
             "in review",
             "no target had data for the data subject. List these requests with GET /v1/requests?state=in-review, then close or retry \
              each one",
         ),
         (
-            tally.by_hand(),
+            tally.awaiting_manual_execution(),
             "manual action needed",
             "corrections and opt-outs. List them with GET /v1/requests?state=in-review, then carry out and close each one",
         ),
         (
-            tally.in_state("ready"),
+            tally.count_in_state("ready"),
             "ready for delivery",
             "exports for access requests. List them with GET /v1/requests?state=ready, then download each one",
         ),

@@ -61,7 +61,7 @@ pub(super) fn numbers(picture: &Picture) -> [Option<u64>; 4] {
             let overdue: u64 = tally.requests.iter().map(|r| r.overdue).sum();
             [
                 tally.open,
-                tally.in_state("in-review"),
+                tally.count_in_state("in-review"),
                 tally.targets.iter().map(failing).max().unwrap_or(0),
                 overdue.max(projected.unwrap_or(0)),
             ]
@@ -79,7 +79,7 @@ pub(super) fn numbers(picture: &Picture) -> [Option<u64>; 4] {
 /// Returns the number of steps that cannot make progress at a target.
 fn failing(target: &domicile_rights::gateway::answers::TargetTally) -> u64 {
     if target.retired {
-        target.undone()
+        target.pending_steps()
     } else {
         target.failing
     }
@@ -122,17 +122,17 @@ fn target_reason(tally: &Tally) -> Option<String> {
 }
 
 fn rule_reason(tally: &Tally) -> Option<String> {
-    let serious = tally.findings.iter().filter(|f| f.is_serious());
+    let serious = tally.findings.iter().filter(|f| f.needs_action());
     let worst = serious.min_by_key(|f| f.weight != "fails")?;
     Some(format!("{}: {}", worst.target, worst.detail))
 }
 
 fn review_reason(tally: &Tally) -> Option<String> {
-    let why = if tally.nobody_found() > 0 {
+    let why = if tally.awaiting_no_match_review() > 0 {
         "no target had data for some requests; close or retry them"
-    } else if tally.by_hand() > 0 {
+    } else if tally.awaiting_manual_execution() > 0 {
         "corrections or opt-outs must be carried out manually"
-    } else if tally.in_state("ready") > 0 {
+    } else if tally.count_in_state("ready") > 0 {
         "exports are ready for delivery"
     } else {
         return None;

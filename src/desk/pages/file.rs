@@ -20,9 +20,9 @@ use axum::response::{IntoResponse as _, Response};
 use domicile_ledger::desk::RequestDetails;
 use domicile_ledger::model::{Channel, PrivacyRequestKind, RequestState as Stand};
 use domicile_ledger::{SubmitResult, LedgerError, EncryptedSubmission, retry_while_unavailable};
-use domicile_rights::gateway::preparation::{Prepared, idempotency_key, prepare};
-use domicile_rights::gateway::validate::Sent;
-use domicile_rights::log_fields::Requests;
+use domicile_rights::gateway::preparation::{PreparedSubmission, scoped_idempotency_key, prepare_submission};
+use domicile_rights::gateway::validate::SubmissionMode;
+use domicile_rights::log_fields::RequestIds;
 use domicile_rules::deadlines::rules;
 use domicile_table::rows::MAX_MESSAGE_CHARS;
 use jiff::Timestamp;
@@ -156,18 +156,18 @@ pub(super) async fn file(
         }
         Err(Refused::Instead(response)) => return *response,
     };
-    let id = prepared.filing.id;
-    match file_all(&desk, &visitor, &[prepared.sealed])
+    let id = prepared.submission.id;
+    match file_all(&desk, &visitor, &[prepared.encrypted])
         .await
         .as_deref()
     {
         Ok([SubmitResult::Created]) => see(
             id,
-            find_open_duplicate(&desk, &visitor, &prepared.filing, id).await,
+            find_open_duplicate(&desk, &visitor, &prepared.submission, id).await,
         ),
         Ok([SubmitResult::Duplicate(first)]) => see(
             *first,
-            find_open_duplicate(&desk, &visitor, &prepared.filing, *first).await,
+            find_open_duplicate(&desk, &visitor, &prepared.submission, *first).await,
         ),
         Ok([SubmitResult::Conflict(first)]) => {
             let said = format!(
@@ -194,20 +194,20 @@ enum Refused {
     Instead(Box<Response>),
 }
 
-fn prepared(desk: &Desk, visitor: &Visitor, form: &Form) -> Result<Prepared, Refused> {
+fn prepared(desk: &Desk, visitor: &Visitor, form: &Form) -> Result<PreparedSubmission, Refused> {
     let request = form
         .request(&desk.rules, Timestamp::now(), |kind, laws| {
             desk.takes_another(kind, laws)
         })
         .map_err(Refused::Wrong)?;
     let keyring = keyring(desk, "/file").map_err(Refused::Instead)?;
-    let key = idempotency_key(&deeds::recorded(&visitor.user), &form.key);
+    let key = scoped_idempotency_key(&deeds::recorded(&visitor.user), &form.key);
     let sent = if form.incomplete {
-        Sent::Incomplete
+        SubmissionMode::Incomplete
     } else {
-        Sent::Alone
+        SubmissionMode::Single
     };
-    prepare(request, sent, Some(key), &desk.rules, &keyring).map_err(|problem| {
+    prepare_submission(request, sent, Some(key), &desk.rules, &keyring).map_err(|problem| {
         if problem.faults.is_empty() {
             let notice = Notice::new("The request was not submitted").says(problem.detail);
             let notice = notice.link("/file", "Back");
@@ -230,7 +230,7 @@ pub(super) async fn file_all(
     let filed = retry_while_unavailable(LEDGER, || ledger.submit_from_desk(sealed, targets, who)).await?;
     let each = sealed.iter().zip(&filed);
     let new = each.filter(|(_, filed)| **filed == SubmitResult::Created);
-    let new = Requests(new.map(|(sealed, _)| sealed.id));
+    let new = RequestIds(new.map(|(sealed, _)| sealed.id));
     if !new.is_empty() {
         info!(request = %new, "request accepted");
         desk.waker.notify();

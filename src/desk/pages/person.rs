@@ -14,8 +14,8 @@ use domicile_ledger::looks::SubjectAccess;
 use domicile_ledger::model::{Identifiers, SubjectMessage};
 use domicile_ledger::retry_while_unavailable;
 use domicile_ledger::sealing::{Keyring, CryptoError};
-use domicile_rights::gateway::archive::Contents;
-use domicile_rights::gateway::sending::send;
+use domicile_rights::gateway::archive::ArchiveContents;
+use domicile_rights::gateway::sending::stream_archive;
 use domicile_rules::deadlines::receipt_date;
 use futures::FutureExt as _;
 use tracing::warn;
@@ -109,7 +109,7 @@ async fn copied(desk: &Desk, visitor: &Visitor, id: Uuid) -> Result<Response, Bo
     let keyring = keyring(desk, &format!("/requests/{id}"))?;
     let key = keyring.chunk_key(id, archive.key_epoch, &archive.wrapped_key);
     let key = key.map_err(|why| unreadable(id, &why))?;
-    let contents = Contents {
+    let contents = ArchiveContents {
         request: id,
         received_at: case.view.received_at,
         received_on: receipt_date(&case.view.regimes, case.view.kind, case.view.received_at),
@@ -126,7 +126,7 @@ async fn copied(desk: &Desk, visitor: &Visitor, id: Uuid) -> Result<Response, Bo
         }
         .boxed()
     };
-    let (response, _) = send(contents, key, Box::new(fetch), place);
+    let (response, _) = stream_archive(contents, key, Box::new(fetch), place);
     Ok(response)
 }
 

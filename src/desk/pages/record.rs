@@ -10,7 +10,7 @@ use axum::http::HeaderMap;
 use axum::response::Response;
 use domicile_ledger::acts::AuditEvent;
 use domicile_ledger::{LedgerError, retry_while_unavailable};
-use domicile_rights::gateway::record_file::send;
+use domicile_rights::gateway::record_file::stream_audit_log;
 use domicile_rules::record::file::ExportEntry;
 use futures::FutureExt as _;
 use jiff::civil::Date;
@@ -179,6 +179,6 @@ pub(super) async fn download(State(desk): State<Arc<Desk>>, Extension(visitor): 
         let ledger = ledger.clone();
         async move { retry_while_unavailable(LEDGER, || ledger.read_audit_log_for_desk(after)).await }.boxed()
     };
-    let sent = send(&desk.namespace, &desk.workflow, Box::new(fetch)).await;
+    let sent = stream_audit_log(&desk.namespace, &desk.workflow, Box::new(fetch)).await;
     sent.unwrap_or_else(|e| away(&e))
 }

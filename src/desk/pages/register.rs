@@ -15,7 +15,7 @@ use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use domicile_ledger::figures::{RegisterPage, RegisterEntry, ReportingYear};
 use domicile_ledger::{LedgerError, retry_while_unavailable};
-use domicile_rights::gateway::delivery::Delivery;
+use domicile_rights::gateway::delivery::DeliveryTracker;
 use domicile_table::sheet;
 use futures::stream::try_unfold;
 use serde::Deserialize;
@@ -139,11 +139,11 @@ pub(super) async fn table(
     };
     let name = format!("register-{}-{of}", desk.workflow);
     // A large download may exceed the maximum connection age as long as it makes progress.
-    let (delivery, _) = Delivery::new();
+    let (delivery, _) = DeliveryTracker::new();
     let moving = delivery.clone();
     let parts = try_unfold((Some(first), true), move |(part, begins)| {
         let (desk, year) = (desk.clone(), year.clone());
-        moving.moves();
+        moving.record_progress();
         async move { next(&desk, &year, labels, part, begins).await }
     });
     let mut response = download(&name, Stream::from_stream(parts));

@@ -24,7 +24,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use domicile_ledger::sealing::Keyring;
 use domicile_ledger::workflow_file::Workflow;
-use domicile_rights::gateway::validate::RECEIVED_AGO_MAX;
+use domicile_rights::gateway::validate::MAX_RECEIPT_AGE;
 use domicile_table::grid::BYTES_MAX;
 use domicile_table::settings::{Doubt, Facts, Settings};
 use domicile_table::{NoTable, Understood, understand};
@@ -231,7 +231,7 @@ fn facts(rules: &Workflow, now: Timestamp) -> Facts {
         needs: targets
             .map(|t| (t.name.clone(), t.system.requirements()))
             .collect(),
-        days_ago_max: i64::try_from(RECEIVED_AGO_MAX.as_secs() / 86_400).unwrap_or_default(),
+        days_ago_max: i64::try_from(MAX_RECEIPT_AGE.as_secs() / 86_400).unwrap_or_default(),
         now,
     }
 }

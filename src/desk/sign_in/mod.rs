@@ -34,9 +34,9 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
 use domicile_api::rights_desk::DeskSpec;
 use domicile_ledger::sealing::Keyring;
-use domicile_rights::gateway::auth::bearer;
-use domicile_rights::gateway::auth::memory::Access;
-use domicile_rights::gateway::auth::questions::{Questions, Subject};
+use domicile_rights::gateway::auth::bearer_token;
+use domicile_rights::gateway::auth::memory::AccessDecision;
+use domicile_rights::gateway::auth::questions::{ReviewClient, ReviewScope};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
@@ -80,7 +80,7 @@ const INTERACTION_ERRORS: [&str; 4] = [
 pub struct SignInConfig {
     pub client: kube::Client,
     /// The workflow, and the accepted token audiences.
-    pub subject: Subject,
+    pub subject: ReviewScope,
     /// `spec.desk` of the RightsWorkflow.
     pub desk: DeskSpec,
     pub secrets: PathBuf,
@@ -144,7 +144,7 @@ impl SignIn {
         };
         Ok(Self {
             notices: Notices::new(&config.subject),
-            rights: Rights::new(Questions::new(config.client, config.subject)),
+            rights: Rights::new(ReviewClient::new(config.client, config.subject)),
             oidc,
         })
     }
@@ -158,7 +158,7 @@ impl SignIn {
         // A redirect would discard the body of a POST.
         let can_redirect = navigation && request.method == Method::GET;
         let mut mismatch = None;
-        let token = bearer(&request.headers).ok().flatten();
+        let token = bearer_token(&request.headers).ok().flatten();
         // The session takes precedence: a proxy may have added a bearer token of its own.
         let access = if let Some(oidc) = &self.oidc
             && let Some((session, outage)) = oidc.current_session(request)
@@ -183,14 +183,14 @@ impl SignIn {
         } else if let Some(token) = token {
             self.rights.of(Who::Bearer(token.to_owned())).await
         } else {
-            Some(Access::Unknown)
+            Some(AccessDecision::Unauthenticated)
         };
         match access {
-            Some(Access::May(visitor)) => Ok(visitor),
-            Some(Access::MayNot(visitor)) => {
+            Some(AccessDecision::Allowed(visitor)) => Ok(visitor),
+            Some(AccessDecision::Denied(visitor)) => {
                 Err(self.notices.no_rights(&visitor, mismatch.as_ref()))
             }
-            Some(Access::Unknown) => Err(match &self.oidc {
+            Some(AccessDecision::Unauthenticated) => Err(match &self.oidc {
                 Some(_) if can_redirect => redirect_to_sign_in(request, false),
                 Some(_) => self.notices.session_expired(navigation),
                 None if token.is_some() => self.notices.unknown_token(),

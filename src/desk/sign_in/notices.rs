@@ -4,7 +4,7 @@
 
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use domicile_rights::gateway::auth::questions::Subject;
+use domicile_rights::gateway::auth::questions::ReviewScope;
 use sha2::{Digest as _, Sha256};
 use tracing::warn;
 
@@ -25,7 +25,7 @@ pub(super) struct Notices {
 const AGAIN: (&str, &str) = ("/sign-in", "Sign in again");
 
 impl Notices {
-    pub(super) fn new(subject: &Subject) -> Self {
+    pub(super) fn new(subject: &ReviewScope) -> Self {
         Self {
             namespace: subject.namespace.clone(),
             workflow: subject.workflow.clone(),

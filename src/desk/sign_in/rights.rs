@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use domicile_rights::gateway::auth::memory::{Access, Memory, Terms, recall};
-use domicile_rights::gateway::auth::questions::Questions;
+use domicile_rights::gateway::auth::memory::{AccessDecision, AccessCache, CacheTtls, get_or_review};
+use domicile_rights::gateway::auth::questions::ReviewClient;
 use futures::future::try_join_all;
 use k8s_openapi::api::authentication::v1::UserInfo;
 use tokio::sync::Semaphore;
@@ -18,11 +18,11 @@ use crate::visitor::{Permissions, Visitor};
 
 /// A revoked permission expires within a minute. During an API server outage, users keep their
 /// permissions for up to an hour.
-const TERMS: Terms = Terms {
-    yes: Duration::from_secs(60),
-    ahead: Duration::from_secs(30),
-    no: Duration::from_secs(3),
-    without_server: Duration::from_secs(3600),
+const TERMS: CacheTtls = CacheTtls {
+    allow: Duration::from_secs(60),
+    refresh_after: Duration::from_secs(30),
+    deny: Duration::from_secs(3),
+    outage: Duration::from_secs(3600),
 };
 /// The timeout for all API server calls about one user.
 const CALL: Duration = Duration::from_secs(3);
@@ -39,17 +39,17 @@ pub(super) enum Who {
 }
 
 pub(super) struct Rights {
-    questions: Questions,
-    memory: Memory<Visitor>,
+    questions: ReviewClient,
+    memory: AccessCache<Visitor>,
     bearers: Arc<Semaphore>,
     people: Arc<Semaphore>,
 }
 
 impl Rights {
-    pub(super) fn new(questions: Questions) -> Self {
+    pub(super) fn new(questions: ReviewClient) -> Self {
         Self {
             questions,
-            memory: Memory::new(TERMS),
+            memory: AccessCache::new(TERMS),
             bearers: Arc::new(Semaphore::new(AT_A_TIME)),
             people: Arc::new(Semaphore::new(AT_A_TIME)),
         }
@@ -57,16 +57,16 @@ impl Rights {
 
     /// Returns the principal's access, or `None` if the API server is unavailable and no cached
     /// result applies.
-    pub(super) async fn of(&self, who: Who) -> Option<Access<Visitor>> {
+    pub(super) async fn of(&self, who: Who) -> Option<AccessDecision<Visitor>> {
         let (slot, room) = match &who {
-            Who::Bearer(token) => (self.memory.slot(&["bearer", token]), &self.bearers),
+            Who::Bearer(token) => (self.memory.entry(&["bearer", token]), &self.bearers),
             Who::Person { user, groups } => {
                 let groups = groups.iter().map(String::as_str);
                 let of: Vec<&str> = ["person", user].into_iter().chain(groups).collect();
-                (self.memory.slot(&of), &self.people)
+                (self.memory.entry(&of), &self.people)
             }
         };
-        let known = recall(slot, |_| {
+        let known = get_or_review(slot, |_| {
             let (questions, room) = (self.questions.clone(), room.clone());
             async move {
                 let answer = async {
@@ -88,11 +88,11 @@ impl Rights {
     }
 }
 
-async fn ask(questions: &Questions, who: Who) -> Result<Access<Visitor>, &'static str> {
+async fn ask(questions: &ReviewClient, who: Who) -> Result<AccessDecision<Visitor>, &'static str> {
     let (name, user) = match who {
-        Who::Bearer(token) => match questions.whose(&token).await? {
+        Who::Bearer(token) => match questions.review_token(&token).await? {
             Some(known) => known,
-            None => return Ok(Access::Unknown),
+            None => return Ok(AccessDecision::Unauthenticated),
         },
         Who::Person { user, groups } => {
             let info = UserInfo {
@@ -108,7 +108,7 @@ async fn ask(questions: &Questions, who: Who) -> Result<Access<Visitor>, &'stati
     let verbs = [
         "list", "get", "create", "update", "identify", "approve", "hold", "fetch", "audit",
     ];
-    let all = verbs.map(|verb| questions.may(user.clone(), verb));
+    let all = verbs.map(|verb| questions.is_allowed(user.clone(), verb));
     let all = try_join_all(all).await?;
     let Ok(
         [
@@ -142,8 +142,8 @@ async fn ask(questions: &Questions, who: Who) -> Result<Access<Visitor>, &'stati
         },
     };
     Ok(if list {
-        Access::May(visitor)
+        AccessDecision::Allowed(visitor)
     } else {
-        Access::MayNot(visitor)
+        AccessDecision::Denied(visitor)
     })
 }

@@ -12,7 +12,7 @@ use utoipa::ToSchema;
 use uuid::Uuid;
 
 use super::problem::Document;
-use super::validate::{NewRequest, word};
+use super::validate::{NewRequest, wire_name};
 pub use counts::{EndedTally, KindTally, RuleTally, StateTally, Tally, TargetTally};
 use domicile_ledger::model::{self, Evidence, Submission, FinalOutcome, RequestState};
 use domicile_ledger::{self, RequestSummary, RequestView, StepState, StepView};
@@ -234,20 +234,20 @@ pub struct Acceptance {
 }
 
 impl From<model::Omission> for Omission {
-    fn from(o: model::Omission) -> Self {
+    fn from(omission: model::Omission) -> Self {
         Self {
-            about: o.about,
-            detail: o.detail,
-            accepted: o.accepted.map(Acceptance::from),
+            about: omission.about,
+            detail: omission.detail,
+            accepted: omission.accepted.map(Acceptance::from),
         }
     }
 }
 
 impl From<model::Acceptance> for Acceptance {
-    fn from(a: model::Acceptance) -> Self {
+    fn from(acceptance: model::Acceptance) -> Self {
         Self {
-            reason: a.reason,
-            because: a.because,
+            reason: acceptance.reason,
+            because: acceptance.because,
         }
     }
 }
@@ -280,20 +280,20 @@ impl HeldUp {
 /// Returns the blocker for a request that is complete in every target but is held by unaccepted
 /// omissions. Such a request can neither finish automatically nor be closed by a user.
 #[must_use]
-pub fn left_out(view: &RequestView) -> Option<HeldUp> {
-    let open = view.steps.iter().flat_map(|step| {
-        let open = step.omissions.iter().filter(|o| o.accepted.is_none());
-        open.map(|o| format!("{} in target {}", o.about, step.target))
+pub fn omission_blocker(view: &RequestView) -> Option<HeldUp> {
+    let unaccepted = view.steps.iter().flat_map(|step| {
+        let unaccepted = step.omissions.iter().filter(|o| o.accepted.is_none());
+        unaccepted.map(|o| format!("{} in target {}", o.about, step.target))
     });
-    let open: Vec<String> = open.collect();
-    let detail = match (open.is_empty(), view.held) {
+    let unaccepted: Vec<String> = unaccepted.collect();
+    let detail = match (unaccepted.is_empty(), view.held) {
         (true, false) => return None,
         (true, true) => "the omissions that held this request are now covered by the rules or accepted; processing resumes within a \
              minute".to_owned(),
         (false, _) => format!(
             "the workflow's rules do not cover {}: add rules for this data, or justify the omission in spec.acceptedOmissions. Held \
              requests then resume automatically",
-            open.join(", ")
+            unaccepted.join(", ")
         ),
     };
     let reason = "rules-leave-out".to_owned();
@@ -301,10 +301,10 @@ pub fn left_out(view: &RequestView) -> Option<HeldUp> {
 }
 
 impl From<domicile_ledger::FailureSummary> for HeldUp {
-    fn from(h: domicile_ledger::FailureSummary) -> Self {
+    fn from(failure: domicile_ledger::FailureSummary) -> Self {
         Self {
-            reason: h.reason,
-            detail: h.detail,
+            reason: failure.reason,
+            detail: failure.detail,
         }
     }
 }
@@ -312,22 +312,22 @@ impl From<domicile_ledger::FailureSummary> for HeldUp {
 impl Request {
     /// Builds the response for a submission that has just been committed.
     #[must_use]
-    pub fn filed(filing: &Submission, clocks: &RequestDeadlines) -> Self {
+    pub fn from_submission(submission: &Submission, deadlines: &RequestDeadlines) -> Self {
         Self {
-            id: filing.id,
-            kind: word(filing.kind),
-            state: word(if filing.needs_approval {
+            id: submission.id,
+            kind: wire_name(submission.kind),
+            state: wire_name(if submission.needs_approval {
                 RequestState::AwaitingApproval
-            } else if filing.kind.is_manual() {
+            } else if submission.kind.is_manual() {
                 RequestState::InReview
             } else {
                 RequestState::Open
             }),
-            regimes: filing.regimes.iter().map(word).collect(),
-            channel: word(filing.channel),
-            received_at: filing.received_at,
-            acknowledge_by: clocks.acknowledge_by,
-            answer_by: clocks.answer_by,
+            regimes: submission.regimes.iter().map(wire_name).collect(),
+            channel: wire_name(submission.channel),
+            received_at: submission.received_at,
+            acknowledge_by: deadlines.acknowledge_by,
+            answer_by: deadlines.answer_by,
             extended_to: None,
             extension_reason: None,
             fetch_by: None,
@@ -340,46 +340,46 @@ impl Request {
 }
 
 impl From<RequestView> for Request {
-    fn from(v: RequestView) -> Self {
-        let held_up = left_out(&v).filter(|_| v.state == RequestState::InReview);
+    fn from(view: RequestView) -> Self {
+        let held_up = omission_blocker(&view).filter(|_| view.state == RequestState::InReview);
         Self {
             held_up,
-            id: v.id,
-            kind: word(v.kind),
-            state: word(v.state),
-            regimes: v.regimes,
-            channel: word(v.channel),
-            received_at: v.received_at,
-            acknowledge_by: v.acknowledge_by,
-            answer_by: v.answer_by,
-            extended_to: v.extended_to,
-            extension_reason: v.extension_reason,
-            fetch_by: v.fetch_by,
-            closed_at: v.closed_at,
-            decision: v.decision.map(|d| Decision {
+            id: view.id,
+            kind: wire_name(view.kind),
+            state: wire_name(view.state),
+            regimes: view.regimes,
+            channel: wire_name(view.channel),
+            received_at: view.received_at,
+            acknowledge_by: view.acknowledge_by,
+            answer_by: view.answer_by,
+            extended_to: view.extended_to,
+            extension_reason: view.extension_reason,
+            fetch_by: view.fetch_by,
+            closed_at: view.closed_at,
+            decision: view.decision.map(|d| Decision {
                 by: d.by,
                 at: d.at,
                 outcome: d.outcome,
                 reason: d.reason,
                 section: d.section,
             }),
-            steps: v.steps.into_iter().map(Step::from).collect(),
+            steps: view.steps.into_iter().map(Step::from).collect(),
         }
     }
 }
 
 impl From<StepView> for Step {
-    fn from(s: StepView) -> Self {
-        let possible_secrets = s.possible_secrets().map(str::to_owned).collect();
-        let state = match s.state {
+    fn from(step: StepView) -> Self {
+        let possible_secrets = step.possible_secrets().map(str::to_owned).collect();
+        let state = match step.state {
             StepState::Parked => "parked",
             StepState::Ready => "ready",
             StepState::Leased => "leased",
-            StepState::Waiting if s.settling => "settling",
+            StepState::Waiting if step.settling => "settling",
             StepState::Waiting => "waiting",
             StepState::Done => "done",
         };
-        let (outcome, until, section) = match s.outcome {
+        let (outcome, until, section) = match step.outcome {
             None => (None, None, None),
             Some(FinalOutcome::Absent) => (Some("absent"), None, None),
             Some(FinalOutcome::Bounded { until }) => (Some("bounded"), Some(until), None),
@@ -388,31 +388,31 @@ impl From<StepView> for Step {
             Some(FinalOutcome::Exported) => (Some("exported"), None, None),
         };
         // A leased step also has a due time, but that is the expiry of its lease, not a retry.
-        let waits = s.state == StepState::Waiting && !s.retired;
-        let held_up = if s.retired {
-            Some(HeldUp::retired(&s.target))
+        let is_waiting = step.state == StepState::Waiting && !step.retired;
+        let held_up = if step.retired {
+            Some(HeldUp::retired(&step.target))
         } else {
-            s.target_failure.map(HeldUp::from)
+            step.target_failure.map(HeldUp::from)
         };
         Self {
-            target: s.target,
-            regions: s.regions,
+            target: step.target,
+            regions: step.regions,
             state: state.to_owned(),
-            attempts: s.attempts,
-            failures: s.failures,
-            last_failure: s.last_failure,
-            detail: s.detail,
-            next_try: s.due_at.filter(|_| waits),
+            attempts: step.attempts,
+            failures: step.failures,
+            last_failure: step.last_failure,
+            detail: step.detail,
+            next_try: step.due_at.filter(|_| is_waiting),
             held_up,
-            retired: s.retired,
+            retired: step.retired,
             outcome: outcome.map(str::to_owned),
             until,
             section,
-            found: s.evidence.as_ref().and_then(Evidence::found),
+            found: step.evidence.as_ref().and_then(Evidence::found),
             possible_secrets,
-            evidence: s.evidence.map(|e| e.0),
-            omissions: s.omissions.into_iter().map(Omission::from).collect(),
-            finished_at: s.finished_at,
+            evidence: step.evidence.map(|e| e.0),
+            omissions: step.omissions.into_iter().map(Omission::from).collect(),
+            finished_at: step.finished_at,
         }
     }
 }
@@ -517,7 +517,7 @@ pub struct Conclusion {
 /// The JSON field names of [`Conclusion`].
 pub const CONCLUSION_FIELDS: &[&str] = &["outcome"];
 /// Valid values of a conclusion's `outcome`.
-pub const CONCLUSIONS: &[&str] = &["done", "refused", "nobody-found"];
+pub const CONCLUSION_OUTCOMES: &[&str] = &["done", "refused", "nobody-found"];
 
 /// The grounds for refusing a request.
 #[derive(Debug, Serialize, ToSchema)]
@@ -619,21 +619,21 @@ pub struct Entry {
 }
 
 impl From<RequestSummary> for Entry {
-    fn from(l: RequestSummary) -> Self {
+    fn from(summary: RequestSummary) -> Self {
         Self {
-            id: l.id,
-            kind: word(l.kind),
-            state: word(l.state),
-            regimes: l.regimes,
-            channel: word(l.channel),
-            received_at: l.received_at,
-            acknowledge_by: l.acknowledge_by,
-            deadline: l.deadline,
-            extended: l.extended,
-            closed_at: l.closed_at,
-            steps: l.steps,
-            steps_done: l.steps_done,
-            steps_failing: l.steps_failing,
+            id: summary.id,
+            kind: wire_name(summary.kind),
+            state: wire_name(summary.state),
+            regimes: summary.regimes,
+            channel: wire_name(summary.channel),
+            received_at: summary.received_at,
+            acknowledge_by: summary.acknowledge_by,
+            deadline: summary.deadline,
+            extended: summary.extended,
+            closed_at: summary.closed_at,
+            steps: summary.steps,
+            steps_done: summary.steps_done,
+            steps_failing: summary.steps_failing,
         }
     }
 }

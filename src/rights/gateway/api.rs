@@ -13,7 +13,7 @@ mod record;
 mod refuse;
 mod targets;
 
-pub use file::BULK_MAX;
+pub use file::MAX_BULK_REQUESTS;
 
 use std::future::Future;
 use std::sync::Arc;
@@ -34,42 +34,42 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use uuid::Uuid;
 
-use super::auth::{Authentication, Caller, Peer, Verb};
-use super::group_commit::{FilingTrouble, GroupCommit};
-use super::limits::Limits;
+use super::auth::{Authenticator, Caller, Peer, Verb};
+use super::group_commit::{SubmitError, GroupCommit};
+use super::limits::RequestLimiter;
 use super::metrics::Metrics;
 use super::problem::{Problem, ProblemKind};
 use super::settings::GatewaySettings;
-use crate::log_fields::call_span;
+use crate::log_fields::http_request_span;
 use domicile_ledger::{RequestAction, ActionOutcome, Ledger, LedgerError};
 
 /// How long an HTTP request waits for the ledger. A partitioned region makes the ledger unavailable
 /// for six seconds, and a request that arrives at the start of that outage should still succeed.
-pub const LEDGER: Duration = Duration::from_secs(10);
+pub const LEDGER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a whole HTTP request. Covers reading the body, the API server reviews and the ledger
 /// call, plus a margin.
-const REQUEST: Duration = Duration::from_secs(25);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(25);
 /// `Retry-After` when the ledger was unreachable for [`LEDGER_TIMEOUT`].
-const LATER: Duration = Duration::from_secs(2);
+const UNAVAILABLE_RETRY_AFTER: Duration = Duration::from_secs(2);
 /// `Retry-After` while the workflow is being deleted. The deletion may still be reverted.
-const RECREATED: Duration = Duration::from_secs(60);
+const DELETING_RETRY_AFTER: Duration = Duration::from_secs(60);
 
 /// State shared by all API handlers.
 #[derive(Debug)]
 pub struct Gateway {
     pub settings: GatewaySettings,
-    pub authentication: Authentication,
-    pub limits: Limits,
+    pub authenticator: Authenticator,
+    pub limiter: RequestLimiter,
     pub group_commit: GroupCommit,
     pub metrics: Arc<Metrics>,
-    pub counts: read::Counted,
+    pub counts_cache: read::CountsCache,
     /// Limits the number of concurrent archive downloads.
-    pub archives: Arc<Semaphore>,
+    pub download_permits: Arc<Semaphore>,
     /// Set while the workflow is being deleted. New submissions are then rejected.
-    pub closing: bool,
+    pub rejects_new_requests: bool,
 }
 
-pub type Shared = Arc<Gateway>;
+pub type SharedGateway = Arc<Gateway>;
 
 impl Gateway {
     /// Authenticates the caller, authorizes `verb` and applies the caller's rate limit.
@@ -86,25 +86,25 @@ impl Gateway {
                 "failed to determine the client address of the connection",
             )
         })?;
-        let caller = self.authentication.caller(headers, peer, verb).await?;
-        self.limits.count(&caller, std::num::NonZeroU32::MIN)?;
+        let caller = self.authenticator.authorize(headers, peer, verb).await?;
+        self.limiter.check_rate(&caller, std::num::NonZeroU32::MIN)?;
         Ok(caller)
     }
 
     /// Like [`Self::admit`] with the verb `create`, but also fails while the workflow is being
     /// deleted.
-    async fn admit_filing(
+    async fn admit_submission(
         &self,
         headers: &HeaderMap,
         peer: Option<&Peer>,
     ) -> Result<Caller, Problem> {
         let caller = self.admit(headers, peer, Verb::Create).await?;
-        if self.closing {
-            return Err(Problem::passing(
+        if self.rejects_new_requests {
+            return Err(Problem::retryable(
                 ProblemKind::WorkflowDeleted,
                 "nothing was submitted: the workflow is being deleted and does not accept new requests. If its administrator reverts \
                  the deletion, retry with the same Idempotency-Key",
-                RECREATED,
+                DELETING_RETRY_AFTER,
             ));
         }
         Ok(caller)
@@ -113,86 +113,86 @@ impl Gateway {
 
 /// Runs a ledger operation, retrying for up to [`LEDGER_TIMEOUT`] while the ledger is unavailable.
 /// The operation must be idempotent.
-async fn patiently<T, F>(
+async fn with_ledger<T, F>(
     settings: &GatewaySettings,
-    ask: impl Fn(Ledger) -> F,
+    operation: impl Fn(Ledger) -> F,
 ) -> Result<T, Problem>
 where
     F: Future<Output = Result<T, LedgerError>>,
 {
-    let asked = domicile_ledger::retry_while_unavailable(LEDGER, || ask(settings.ledger()));
-    asked.await.map_err(|e| match e {
-        LedgerError::Unavailable(_) => away(),
-        LedgerError::ResourceExhausted(what) => full(what),
+    let result = domicile_ledger::retry_while_unavailable(LEDGER_TIMEOUT, || operation(settings.ledger()));
+    result.await.map_err(|e| match e {
+        LedgerError::Unavailable(_) => ledger_unavailable(),
+        LedgerError::ResourceExhausted(resource) => ledger_full(resource),
         LedgerError::Rejected(_) => {
             tracing::error!(error = %e, "ledger query failed");
-            broken()
+            ledger_rejected()
         }
     })
 }
 
 /// Applies a user action to a request on behalf of `caller`.
-async fn act(gateway: &Gateway, id: Uuid, caller: &Caller, act: &RequestAction) -> Result<ActionOutcome, Problem> {
-    let who: &str = &caller.name;
+async fn apply_action(gateway: &Gateway, id: Uuid, caller: &Caller, action: &RequestAction) -> Result<ActionOutcome, Problem> {
+    let actor: &str = &caller.name;
     let has_desk = gateway.settings.workflow().has_desk;
-    patiently(&gateway.settings, |ledger| async move {
+    with_ledger(&gateway.settings, |ledger| async move {
         if has_desk {
-            ledger.apply_action_tracked(id, who, act).await
+            ledger.apply_action_tracked(id, actor, action).await
         } else {
-            ledger.apply_action(id, who, act).await
+            ledger.apply_action(id, actor, action).await
         }
     })
     .await
 }
 
-fn away() -> Problem {
-    Problem::passing(
+fn ledger_unavailable() -> Problem {
+    Problem::retryable(
         ProblemKind::LedgerUnavailable,
         "timed out waiting for the ledger; the operation may or may not have been applied. Retry with the same Idempotency-Key, which \
          ensures that it is applied only once",
-        LATER,
+        UNAVAILABLE_RETRY_AFTER,
     )
 }
 
-fn full(what: &str) -> Problem {
-    Problem::passing(
+fn ledger_full(resource: &str) -> Problem {
+    Problem::retryable(
         ProblemKind::LedgerFull,
         format!(
-            "the ledger is out of resources: {what}. No changes were made. Retry later, and notify the administrator of the store that \
+            "the ledger is out of resources: {resource}. No changes were made. Retry later, and notify the administrator of the store that \
              hosts the ledger"
         ),
         Duration::from_secs(10),
     )
 }
 
-fn broken() -> Problem {
+fn ledger_rejected() -> Problem {
     Problem::new(
         ProblemKind::Internal,
         "the ledger rejected the gateway's query, and no changes were made. See the gateway's log for details",
     )
 }
 
-impl From<FilingTrouble> for Problem {
-    fn from(trouble: FilingTrouble) -> Self {
-        match trouble {
-            FilingTrouble::Busy => Problem::passing(
+impl From<SubmitError> for Problem {
+    fn from(error: SubmitError) -> Self {
+        match error {
+            SubmitError::QueueFull => Problem::retryable(
                 ProblemKind::Overloaded,
                 "the gateway's submission queue is full, and nothing was submitted. Retry with the same Idempotency-Key",
                 Duration::from_secs(1),
             ),
-            FilingTrouble::Away => away(),
-            FilingTrouble::Full(what) => full(what),
-            FilingTrouble::Refused => broken(),
+            SubmitError::Unavailable => ledger_unavailable(),
+            SubmitError::ResourceExhausted(resource) => ledger_full(resource),
+            SubmitError::Rejected => ledger_rejected(),
         }
     }
 }
 
 /// Parses the request ID in a URL path. A malformed ID is reported as an unknown request.
-fn id_of(text: &str) -> Result<Uuid, Problem> {
-    Uuid::try_parse(text).map_err(|_| unknown())
+fn parse_request_id(text: &str) -> Result<Uuid, Problem> {
+    Uuid::try_parse(text).map_err(|_| request_not_found())
 }
 
-fn unknown() -> Problem {
+fn request_not_found() -> Problem {
     Problem::new(
         ProblemKind::UnknownRequest,
         "this workflow has no request with this ID. Finished requests are deleted at the end of the workflow's retention period",
@@ -200,12 +200,12 @@ fn unknown() -> Problem {
 }
 
 /// Returns the value of an optional header. Fails if the header is repeated or is not ASCII.
-fn only<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Problem> {
-    let mut all = headers.get_all(name).iter();
-    let Some(value) = all.next() else {
+fn single_header<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Problem> {
+    let mut values = headers.get_all(name).iter();
+    let Some(value) = values.next() else {
         return Ok(None);
     };
-    match (value.to_str(), all.next()) {
+    match (value.to_str(), values.next()) {
         (Ok(text), None) => Ok(Some(text)),
         _ => Err(Problem::new(
             ProblemKind::MalformedRequest,
@@ -224,26 +224,26 @@ fn only<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Probl
             PostgreSQL instances. Errors are RFC 9457 problem documents with a stable `type`.",
         license(name = "Apache-2.0", identifier = "Apache-2.0"),
     ),
-    modifiers(&Ways),
+    modifiers(&SecuritySchemes),
     tags(
         (name = "requests", description = "Privacy requests from data subjects"),
         (name = "targets", description = "Systems in which personal data is erased or exported"),
     ),
 )]
-struct Document;
+struct ApiDoc;
 
 /// Adds the bearer token and mutual TLS security schemes to the OpenAPI document.
-struct Ways;
+struct SecuritySchemes;
 
-impl Modify for Ways {
+impl Modify for SecuritySchemes {
     fn modify(&self, api: &mut utoipa::openapi::OpenApi) {
-        let parts = api.components.get_or_insert_default();
+        let components = api.components.get_or_insert_default();
         let mut bearer = Http::new(HttpAuthScheme::Bearer);
         bearer.description = Some(
             "A Kubernetes token issued for the gateway's audience (`domicile` by default).".into(),
         );
-        parts.add_security_scheme("bearer", SecurityScheme::Http(bearer));
-        parts.add_security_scheme(
+        components.add_security_scheme("bearer", SecurityScheme::Http(bearer));
+        components.add_security_scheme(
             "mutualTLS",
             SecurityScheme::MutualTls {
                 description: Some(
@@ -256,8 +256,8 @@ impl Modify for Ways {
     }
 }
 
-fn paths() -> OpenApiRouter<Shared> {
-    OpenApiRouter::with_openapi(Document::openapi())
+fn api_routes() -> OpenApiRouter<SharedGateway> {
+    OpenApiRouter::with_openapi(ApiDoc::openapi())
         .routes(routes!(file::one, read::list))
         .routes(routes!(file::bulk))
         .routes(routes!(read::one))
@@ -277,13 +277,13 @@ fn paths() -> OpenApiRouter<Shared> {
 
 /// Returns the OpenAPI document of the requests API.
 #[must_use]
-pub fn document() -> utoipa::openapi::OpenApi {
-    paths().into_openapi()
+pub fn openapi_document() -> utoipa::openapi::OpenApi {
+    api_routes().into_openapi()
 }
 
 /// Builds the API router, including `/openapi.json` and the middleware.
-pub fn router(gateway: Shared) -> Router {
-    let (router, document) = paths().split_for_parts();
+pub fn router(gateway: SharedGateway) -> Router {
+    let (router, document) = api_routes().split_for_parts();
     let document = Arc::new(document);
     router
         .route(
@@ -302,39 +302,39 @@ pub fn router(gateway: Shared) -> Router {
                 "the path does not support this HTTP method; see /openapi.json for the supported methods",
             )
         })
-        .layer(middleware::from_fn_with_state(gateway.clone(), around))
+        .layer(middleware::from_fn_with_state(gateway.clone(), log_request))
         .with_state(gateway)
 }
 
 /// Middleware that runs each request in a tracing span and logs its completion.
-async fn around(State(gateway): State<Shared>, request: Request, next: Next) -> Response {
-    let method = method_of(&request);
+async fn log_request(State(gateway): State<SharedGateway>, request: Request, next: Next) -> Response {
+    let method = method_label(&request);
     // Log the route template, never the raw path, which may contain personal data.
     let route = request.extensions().get::<MatchedPath>().cloned();
     let route = route.as_ref().map_or("unknown", MatchedPath::as_str);
     // Submissions and reads are frequent, so they are logged at debug level. New requests are
     // logged separately when they are committed.
-    let changes_one = method == "POST" && route.contains("{id}");
-    let answered = async {
-        let response = answer(&gateway, request, next).await;
+    let is_action = method == "POST" && route.contains("{id}");
+    let handle = async {
+        let response = run_with_limits(&gateway, request, next).await;
         let status = response.status().as_u16();
         let problem = response
             .extensions()
             .get::<ProblemKind>()
             .map(|kind| kind.slug());
-        if changes_one {
+        if is_action {
             info!(status, problem, "HTTP request completed");
         } else {
             debug!(status, problem, "HTTP request completed");
         }
         response
     };
-    answered.instrument(call_span(method, route)).await
+    handle.instrument(http_request_span(method, route)).await
 }
 
 /// Returns the method name to log. Other methods are not logged verbatim, because a client can send
 /// any token as the method.
-fn method_of(request: &Request) -> &'static str {
+fn method_label(request: &Request) -> &'static str {
     match *request.method() {
         Method::GET => "GET",
         Method::POST => "POST",
@@ -343,17 +343,17 @@ fn method_of(request: &Request) -> &'static str {
 }
 
 /// Runs the handler under the concurrency limit and [`REQUEST_TIMEOUT`], and records metrics.
-async fn answer(gateway: &Shared, request: Request, next: Next) -> Response {
-    let _up = gateway.metrics.in_flight();
-    let mut response = match gateway.limits.enter() {
+async fn run_with_limits(gateway: &SharedGateway, request: Request, next: Next) -> Response {
+    let _in_flight = gateway.metrics.track_request();
+    let mut response = match gateway.limiter.try_acquire() {
         Err(problem) => problem.into_response(),
-        Ok(_place) => match timeout(REQUEST, next.run(request)).await {
+        Ok(_permit) => match timeout(REQUEST_TIMEOUT, next.run(request)).await {
             Ok(response) => response,
-            Err(_) => away().into_response(),
+            Err(_) => ledger_unavailable().into_response(),
         },
     };
     if let Some(kind) = response.extensions().get::<ProblemKind>() {
-        gateway.metrics.refused(*kind);
+        gateway.metrics.record_problem(*kind);
     }
     // Responses are specific to the caller and become stale immediately.
     response
@@ -368,13 +368,13 @@ mod tests {
     use crate::gateway::{answers, validate};
     use serde_json::Value;
 
-    fn doc() -> Value {
-        serde_json::to_value(document()).unwrap()
+    fn openapi_json() -> Value {
+        serde_json::to_value(openapi_document()).unwrap()
     }
 
     #[test]
-    fn the_document_is_of_openapi_3_1_and_protects_every_path() {
-        let doc = doc();
+    fn openapi_is_3_1_and_every_operation_requires_auth() {
+        let doc = openapi_json();
         assert!(doc["openapi"].as_str().unwrap().starts_with("3.1"), "{doc}");
         let paths = doc["paths"].as_object().unwrap();
         assert_eq!(paths.len(), 15, "{:?}", paths.keys());
@@ -393,22 +393,22 @@ mod tests {
     }
 
     #[test]
-    fn a_full_ledger_says_what_is_full() {
-        let problem = Problem::from(FilingTrouble::Full("its disk is full"));
+    fn ledger_full_problem_names_exhausted_resource() {
+        let problem = Problem::from(SubmitError::ResourceExhausted("its disk is full"));
         assert_eq!(problem.kind, ProblemKind::LedgerFull);
         let expected = "the ledger is out of resources: its disk is full.";
         assert!(problem.detail.starts_with(expected));
         assert!(problem.retry_after.is_some());
-        let problem = full("its resource limits are exceeded");
+        let problem = ledger_full("its resource limits are exceeded");
         assert!(problem.detail.contains("its resource limits are exceeded"));
     }
 
     /// The body parsers are hand-written, so their field lists can drift from the OpenAPI schemas.
     #[test]
-    fn the_document_and_the_reader_know_the_same_fields() {
-        let doc = doc();
+    fn openapi_schemas_match_parser_fields() {
+        let doc = openapi_json();
         for (schema, fields) in [
-            ("NewRequest", validate::FIELDS),
+            ("NewRequest", validate::NEW_REQUEST_FIELDS),
             ("BulkItem", answers::BULK_ITEM_FIELDS),
             ("Conclusion", answers::CONCLUSION_FIELDS),
             ("Extension", answers::EXTENSION_FIELDS),
@@ -419,10 +419,10 @@ mod tests {
                 .as_object()
                 .unwrap_or_else(|| panic!("{schema} in {doc}"));
             let mut documented: Vec<_> = properties.keys().map(String::as_str).collect();
-            let mut read = fields.to_vec();
+            let mut parsed = fields.to_vec();
             documented.sort_unstable();
-            read.sort_unstable();
-            assert_eq!(documented, read, "{schema}");
+            parsed.sort_unstable();
+            assert_eq!(documented, parsed, "{schema}");
         }
     }
 }

@@ -18,81 +18,81 @@ use tokio_rustls::server::TlsStream;
 
 /// How long to wait for the client to close first. The response has `Connection: close`, so most
 /// clients close as soon as they have read it.
-const PROMPT: Duration = Duration::from_secs(5);
+const CLIENT_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait after shutting down the write side, for a client that is slow or waits for the
 /// server to close first.
-const SLOW: Duration = Duration::from_secs(60);
+const SLOW_CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for the TCP reset from a client that closed before it had read everything.
-const REFUSAL: Duration = Duration::from_secs(1);
+const RESET_WAIT: Duration = Duration::from_secs(1);
 /// Maximum number of bytes to read and discard while waiting for the client to close.
-const CHATTER: u64 = 64 << 10;
+const MAX_DRAIN_BYTES: u64 = 64 << 10;
 
 /// Tracks the progress of a streamed response. It is shared by the response's extensions and the
 /// body stream.
 #[derive(Clone, Debug)]
-pub struct Delivery(Arc<DeliveryState>);
+pub struct DeliveryTracker(Arc<DeliveryState>);
 
 #[derive(Debug)]
 struct DeliveryState {
-    moved: Mutex<Instant>,
-    written: AtomicBool,
-    arrived: Mutex<Option<oneshot::Sender<()>>>,
+    last_progress: Mutex<Instant>,
+    fully_written: AtomicBool,
+    delivered_tx: Mutex<Option<oneshot::Sender<()>>>,
 }
 
-impl Delivery {
+impl DeliveryTracker {
     /// Creates a tracker, and a receiver that completes successfully if delivery is confirmed.
     #[must_use]
     pub fn new() -> (Self, oneshot::Receiver<()>) {
-        let (arrived, hears) = oneshot::channel();
+        let (delivered_tx, delivered_rx) = oneshot::channel();
         let state = DeliveryState {
-            moved: Mutex::new(Instant::now()),
-            written: AtomicBool::new(false),
-            arrived: Mutex::new(Some(arrived)),
+            last_progress: Mutex::new(Instant::now()),
+            fully_written: AtomicBool::new(false),
+            delivered_tx: Mutex::new(Some(delivered_tx)),
         };
-        (Self(Arc::new(state)), hears)
+        (Self(Arc::new(state)), delivered_rx)
     }
 
     /// Records that the connection accepted more of the body.
-    pub fn moves(&self) {
-        *self.0.moved.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+    pub fn record_progress(&self) {
+        *self.0.last_progress.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }
 
     /// Returns when the connection last accepted more of the body.
     #[must_use]
-    pub fn moved(&self) -> Instant {
-        *self.0.moved.lock().unwrap_or_else(PoisonError::into_inner)
+    pub fn last_progress(&self) -> Instant {
+        *self.0.last_progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records that the whole body was written.
-    pub fn written(&self) {
-        self.0.written.store(true, Ordering::Release);
+    pub fn mark_written(&self) {
+        self.0.fully_written.store(true, Ordering::Release);
     }
 
     /// Waits for the client to close the connection, and signals delivery if the client received
     /// everything. The tracked response must be the last one on `stream`.
-    pub async fn look(&self, wire: &mut impl Wire) {
-        if self.0.written.load(Ordering::Acquire) && has_everything(wire).await {
-            let arrived = self.0.arrived.lock();
-            let arrived = arrived.unwrap_or_else(PoisonError::into_inner).take();
+    pub async fn confirm(&self, stream: &mut impl ClientStream) {
+        if self.0.fully_written.load(Ordering::Acquire) && client_closed_cleanly(stream).await {
+            let sender = self.0.delivered_tx.lock();
+            let sender = sender.unwrap_or_else(PoisonError::into_inner).take();
             // The receiver may have been dropped.
-            let _ = arrived.map(|arrived| arrived.send(()));
+            let _ = sender.map(|sender| sender.send(()));
         }
     }
 }
 
 /// A TCP connection, with or without TLS.
-pub trait Wire: AsyncRead + AsyncWrite + Unpin + Send + 'static {
+pub trait ClientStream: AsyncRead + AsyncWrite + Unpin + Send + 'static {
     /// Returns the underlying TCP stream.
     fn tcp(&self) -> &TcpStream;
 }
 
-impl Wire for TcpStream {
+impl ClientStream for TcpStream {
     fn tcp(&self) -> &TcpStream {
         self
     }
 }
 
-impl Wire for TlsStream<TcpStream> {
+impl ClientStream for TlsStream<TcpStream> {
     fn tcp(&self) -> &TcpStream {
         self.get_ref().0
     }
@@ -100,26 +100,26 @@ impl Wire for TlsStream<TcpStream> {
 
 /// Returns whether the client closed the connection without resetting it, which means that it left
 /// no data unread.
-async fn has_everything(wire: &mut impl Wire) -> bool {
-    let closed = match timeout(PROMPT, hear_out(wire)).await {
+async fn client_closed_cleanly(stream: &mut impl ClientStream) -> bool {
+    let closed = match timeout(CLIENT_CLOSE_TIMEOUT, drain_to_eof(stream)).await {
         Ok(closed) => closed,
         Err(_) => {
-            wire.shutdown().await.is_ok() && timeout(SLOW, hear_out(wire)).await.unwrap_or(false)
+            stream.shutdown().await.is_ok() && timeout(SLOW_CLOSE_TIMEOUT, drain_to_eof(stream)).await.unwrap_or(false)
         }
     };
     if !closed {
         return false;
     }
-    sleep(REFUSAL).await;
-    matches!(wire.tcp().take_error(), Ok(None))
+    sleep(RESET_WAIT).await;
+    matches!(stream.tcp().take_error(), Ok(None))
 }
 
 /// Discards input until EOF. Returns false if the connection fails or the client sends too much
 /// data.
-async fn hear_out(wire: &mut impl Wire) -> bool {
-    let mut nowhere = tokio::io::sink();
-    match tokio::io::copy(&mut wire.take(CHATTER), &mut nowhere).await {
-        Ok(read) => read < CHATTER,
+async fn drain_to_eof(stream: &mut impl ClientStream) -> bool {
+    let mut sink = tokio::io::sink();
+    match tokio::io::copy(&mut stream.take(MAX_DRAIN_BYTES), &mut sink).await {
+        Ok(read) => read < MAX_DRAIN_BYTES,
         // Many clients close the TCP connection without a TLS `close_notify`.
         Err(error) => error.kind() == std::io::ErrorKind::UnexpectedEof,
     }
@@ -130,47 +130,47 @@ mod tests {
     use super::*;
     use tokio::net::{TcpListener, TcpSocket};
 
-    const ANSWER: usize = 100_000;
+    const RESPONSE_BYTES: usize = 100_000;
 
     /// Returns whether delivery is confirmed when `client` handles a connection with a small
     /// receive window.
-    async fn arrives(client: impl AsyncFnOnce(TcpStream)) -> bool {
+    async fn is_delivered(client: impl AsyncFnOnce(TcpStream)) -> bool {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let socket = TcpSocket::new_v4().unwrap();
         socket.set_recv_buffer_size(8_000).unwrap();
         let connecting = socket.connect(listener.local_addr().unwrap());
         let (connected, accepted) = tokio::join!(connecting, listener.accept());
-        let (connected, (mut wire, _)) = (connected.unwrap(), accepted.unwrap());
-        let (delivery, arrived) = Delivery::new();
+        let (connected, (mut server_stream, _)) = (connected.unwrap(), accepted.unwrap());
+        let (delivery, delivered) = DeliveryTracker::new();
         let server = async move {
             // The send buffer accepts the whole response, however little the client reads.
-            wire.write_all(&vec![7; ANSWER]).await.unwrap();
-            delivery.written();
-            delivery.look(&mut wire).await;
+            server_stream.write_all(&vec![7; RESPONSE_BYTES]).await.unwrap();
+            delivery.mark_written();
+            delivery.confirm(&mut server_stream).await;
         };
         tokio::join!(server, client(connected));
-        arrived.await.is_ok()
+        delivered.await.is_ok()
     }
 
     #[tokio::test]
-    async fn only_who_has_read_everything_has_it() {
+    async fn confirms_delivery_only_if_client_read_everything() {
         let read = async |mut stream: TcpStream, bytes: usize| {
             stream.read_exact(&mut vec![0; bytes]).await.unwrap();
         };
-        assert!(arrives(async |stream| read(stream, ANSWER).await).await);
-        assert!(!arrives(async |stream| read(stream, ANSWER / 2).await).await);
-        assert!(!arrives(async |stream| drop(stream)).await);
+        assert!(is_delivered(async |stream| read(stream, RESPONSE_BYTES).await).await);
+        assert!(!is_delivered(async |stream| read(stream, RESPONSE_BYTES / 2).await).await);
+        assert!(!is_delivered(async |stream| drop(stream)).await);
     }
 
     #[tokio::test]
-    async fn what_wasnt_written_whole_has_not_arrived() {
-        let (delivery, arrived) = Delivery::new();
+    async fn does_not_confirm_partially_written_response() {
+        let (delivery, delivered) = DeliveryTracker::new();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut wire = TcpStream::connect(listener.local_addr().unwrap())
+        let mut stream = TcpStream::connect(listener.local_addr().unwrap())
             .await
             .unwrap();
-        delivery.look(&mut wire).await;
+        delivery.confirm(&mut stream).await;
         drop(delivery);
-        assert!(arrived.await.is_err());
+        assert!(delivered.await.is_err());
     }
 }

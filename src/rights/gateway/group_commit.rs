@@ -21,53 +21,53 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{error, info};
 
 use super::metrics::Metrics;
-use crate::log_fields::Requests;
+use crate::log_fields::RequestIds;
 use domicile_ledger::{SubmitResult, LedgerError, EncryptedSubmission};
 
 /// Maximum number of queued submissions that share one transaction.
-pub const BATCH: usize = 256;
-pub const IN_FLIGHT: usize = 4;
+pub const MAX_BATCH_SIZE: usize = 256;
+pub const MAX_CONCURRENT_BATCHES: usize = 4;
 /// The next batch starts concurrently once a transaction has run this long, which is about the
 /// latency of a commit within a region. Cross-region commits take longer, so several of them
 /// overlap.
-pub const TURN: Duration = Duration::from_millis(20);
+pub const OVERLAP_AFTER: Duration = Duration::from_millis(20);
 /// Initial retry backoff. The backoff stays short, because a failover takes about a second.
-const PAUSE: Duration = Duration::from_millis(20);
-const PAUSE_MAX: Duration = Duration::from_millis(250);
+const MIN_BACKOFF: Duration = Duration::from_millis(20);
+const MAX_BACKOFF: Duration = Duration::from_millis(250);
 
 /// The part of the ledger that group commit needs.
-pub trait FilingLedger: Send + Sync {
+pub trait SubmissionStore: Send + Sync {
     /// Stores all submissions in one transaction, and returns one result for each.
-    fn file<'a>(
+    fn submit<'a>(
         &'a self,
-        sealed: &'a [EncryptedSubmission],
+        submissions: &'a [EncryptedSubmission],
     ) -> BoxFuture<'a, Result<Vec<SubmitResult>, LedgerError>>;
 }
 
 /// The reason why a submission was not acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FilingTrouble {
+pub enum SubmitError {
     /// The queue is full. The submission was not stored.
-    Busy,
+    QueueFull,
     /// The ledger did not respond before the deadline. The submission may have been stored.
-    Away,
+    Unavailable,
     /// The ledger is out of the described resource. The last attempt stored nothing.
-    Full(&'static str),
+    ResourceExhausted(&'static str),
     /// The ledger rejected the transaction. The last attempt stored nothing.
-    Refused,
+    Rejected,
 }
 
-struct Item {
-    sealed: EncryptedSubmission,
-    until: Instant,
-    answer: oneshot::Sender<Result<SubmitResult, FilingTrouble>>,
+struct QueuedSubmission {
+    submission: EncryptedSubmission,
+    deadline: Instant,
+    result_tx: oneshot::Sender<Result<SubmitResult, SubmitError>>,
 }
 
 /// A handle for submitting requests to the batching tasks.
 #[derive(Clone)]
 pub struct GroupCommit {
-    queue: mpsc::Sender<Item>,
-    ledger: Arc<dyn FilingLedger>,
+    queue: mpsc::Sender<QueuedSubmission>,
+    ledger: Arc<dyn SubmissionStore>,
     metrics: Arc<Metrics>,
 }
 
@@ -82,16 +82,16 @@ impl GroupCommit {
     /// dropped and the queue is empty.
     #[must_use]
     pub fn start(
-        ledger: Arc<dyn FilingLedger>,
+        ledger: Arc<dyn SubmissionStore>,
         metrics: Arc<Metrics>,
-        room: usize,
+        capacity: usize,
     ) -> (Self, JoinSet<()>) {
-        let (queue, waiting) = mpsc::channel(room);
-        let waiting = Arc::new(Mutex::new(waiting));
+        let (queue, queue_rx) = mpsc::channel(capacity);
+        let queue_rx = Arc::new(Mutex::new(queue_rx));
         let mut tasks = JoinSet::new();
-        for _ in 0..IN_FLIGHT {
-            tasks.spawn(file_batches(
-                waiting.clone(),
+        for _ in 0..MAX_CONCURRENT_BATCHES {
+            tasks.spawn(run_batch_loop(
+                queue_rx.clone(),
                 ledger.clone(),
                 metrics.clone(),
             ));
@@ -105,84 +105,84 @@ impl GroupCommit {
     }
 
     /// Queues one submission for the next batch, and waits for its result until `deadline`.
-    pub async fn file(&self, sealed: EncryptedSubmission, until: Instant) -> Result<SubmitResult, FilingTrouble> {
-        let (answer, answered) = oneshot::channel();
-        let item = Item {
-            sealed,
-            until,
-            answer,
+    pub async fn submit(&self, submission: EncryptedSubmission, deadline: Instant) -> Result<SubmitResult, SubmitError> {
+        let (result_tx, result_rx) = oneshot::channel();
+        let item = QueuedSubmission {
+            submission,
+            deadline,
+            result_tx,
         };
-        self.queue.try_send(item).map_err(|_| FilingTrouble::Busy)?;
-        match timeout_at(until, answered).await {
+        self.queue.try_send(item).map_err(|_| SubmitError::QueueFull)?;
+        match timeout_at(deadline, result_rx).await {
             Ok(Ok(result)) => result,
             // The transaction may still commit.
-            Ok(Err(_)) | Err(_) => Err(FilingTrouble::Away),
+            Ok(Err(_)) | Err(_) => Err(SubmitError::Unavailable),
         }
     }
 
     /// Stores the submissions atomically in a transaction of their own.
-    pub async fn file_together(
+    pub async fn submit_batch(
         &self,
-        sealed: Vec<EncryptedSubmission>,
-        until: Instant,
-    ) -> Result<Vec<SubmitResult>, FilingTrouble> {
+        submissions: Vec<EncryptedSubmission>,
+        deadline: Instant,
+    ) -> Result<Vec<SubmitResult>, SubmitError> {
         let (ledger, metrics) = (self.ledger.clone(), self.metrics.clone());
         // Use a separate task, so that a client disconnect does not cancel a running transaction.
-        let task = tokio::spawn(async move { persist(&*ledger, &metrics, &sealed, until).await });
-        match timeout_at(until, task).await {
+        let task = tokio::spawn(async move { commit_with_retry(&*ledger, &metrics, &submissions, deadline).await });
+        match timeout_at(deadline, task).await {
             Ok(Ok(result)) => result,
-            Ok(Err(_)) | Err(_) => Err(FilingTrouble::Away),
+            Ok(Err(_)) | Err(_) => Err(SubmitError::Unavailable),
         }
     }
 }
 
 /// Takes batches from the queue, commits them and sends the results, until the queue closes.
-async fn file_batches(
-    waiting: Arc<Mutex<mpsc::Receiver<Item>>>,
-    ledger: Arc<dyn FilingLedger>,
+async fn run_batch_loop(
+    queue_rx: Arc<Mutex<mpsc::Receiver<QueuedSubmission>>>,
+    ledger: Arc<dyn SubmissionStore>,
     metrics: Arc<Metrics>,
 ) {
     loop {
-        let mut items = Vec::with_capacity(BATCH);
-        let mut turn = waiting.lock().await;
-        if turn.recv_many(&mut items, BATCH).await == 0 {
+        let mut items = Vec::with_capacity(MAX_BATCH_SIZE);
+        let mut receiver = queue_rx.lock().await;
+        if receiver.recv_many(&mut items, MAX_BATCH_SIZE).await == 0 {
             return;
         }
         // Skip submissions whose callers have disconnected, or have timed out and been told to
         // retry.
-        items.retain(|item| !item.answer.is_closed());
-        let Some(until) = items.iter().map(|item| item.until).max() else {
+        items.retain(|item| !item.result_tx.is_closed());
+        let Some(deadline) = items.iter().map(|item| item.deadline).max() else {
             continue;
         };
-        let (sealed, answers): (Vec<_>, Vec<_>) =
-            items.into_iter().map(|i| (i.sealed, i.answer)).unzip();
-        let mut persisted = pin!(persist(&*ledger, &metrics, &sealed, until));
-        let in_time = timeout(TURN, &mut persisted).await;
-        drop(turn);
-        let persisted = match in_time {
-            Ok(persisted) => persisted,
-            Err(_) => persisted.await,
+        let (submissions, senders): (Vec<_>, Vec<_>) =
+            items.into_iter().map(|i| (i.submission, i.result_tx)).unzip();
+        let mut commit = pin!(commit_with_retry(&*ledger, &metrics, &submissions, deadline));
+        let early_result = timeout(OVERLAP_AFTER, &mut commit).await;
+        drop(receiver);
+        let commit = match early_result {
+            Ok(commit) => commit,
+            Err(_) => commit.await,
         };
-        match persisted {
-            Ok(filed) => {
-                for (answer, filed) in answers.into_iter().zip(filed) {
-                    let _ = answer.send(Ok(filed));
+        match commit {
+            Ok(outcome) => {
+                for (result_tx, outcome) in senders.into_iter().zip(outcome) {
+                    let _ = result_tx.send(Ok(outcome));
                 }
             }
             // Retry individually, so that one rejected submission does not fail the rest of the
             // batch.
-            Err(FilingTrouble::Refused) if sealed.len() > 1 => {
-                for (answer, one) in answers.into_iter().zip(&sealed) {
-                    let one = std::slice::from_ref(one);
-                    let filed = persist(&*ledger, &metrics, one, until).await;
+            Err(SubmitError::Rejected) if submissions.len() > 1 => {
+                for (result_tx, single) in senders.into_iter().zip(&submissions) {
+                    let single = std::slice::from_ref(single);
+                    let outcome = commit_with_retry(&*ledger, &metrics, single, deadline).await;
                     let first =
-                        filed.and_then(|f| f.into_iter().next().ok_or(FilingTrouble::Refused));
-                    let _ = answer.send(first);
+                        outcome.and_then(|f| f.into_iter().next().ok_or(SubmitError::Rejected));
+                    let _ = result_tx.send(first);
                 }
             }
-            Err(trouble) => {
-                for answer in answers {
-                    let _ = answer.send(Err(trouble));
+            Err(error) => {
+                for result_tx in senders {
+                    let _ = result_tx.send(Err(error));
                 }
             }
         }
@@ -191,52 +191,52 @@ async fn file_batches(
 
 /// Commits the submissions in one transaction. While the ledger is unavailable, retries with the
 /// same IDs until `deadline`.
-async fn persist(
-    ledger: &dyn FilingLedger,
+async fn commit_with_retry(
+    ledger: &dyn SubmissionStore,
     metrics: &Metrics,
-    sealed: &[EncryptedSubmission],
-    until: Instant,
-) -> Result<Vec<SubmitResult>, FilingTrouble> {
-    metrics.batch(sealed.len());
-    let mut pause = PAUSE;
+    submissions: &[EncryptedSubmission],
+    deadline: Instant,
+) -> Result<Vec<SubmitResult>, SubmitError> {
+    metrics.observe_batch_size(submissions.len());
+    let mut backoff = MIN_BACKOFF;
     loop {
-        match ledger.file(sealed).await {
-            Ok(filed) if filed.len() == sealed.len() => {
-                log_new(sealed, &filed);
-                return Ok(filed);
+        match ledger.submit(submissions).await {
+            Ok(outcome) if outcome.len() == submissions.len() => {
+                log_accepted(submissions, &outcome);
+                return Ok(outcome);
             }
             Ok(_) => {
                 error!("the ledger returned the wrong number of results for a submission");
-                return Err(FilingTrouble::Away);
+                return Err(SubmitError::Unavailable);
             }
-            Err(LedgerError::ResourceExhausted(what)) => return Err(FilingTrouble::Full(what)),
+            Err(LedgerError::ResourceExhausted(resource)) => return Err(SubmitError::ResourceExhausted(resource)),
             Err(LedgerError::Rejected(state)) => {
-                error!(%state, filings = sealed.len(), "the ledger rejected a submission transaction");
-                return Err(FilingTrouble::Refused);
+                error!(%state, filings = submissions.len(), "the ledger rejected a submission transaction");
+                return Err(SubmitError::Rejected);
             }
             Err(LedgerError::Unavailable(_)) => {}
         }
         // Jitter keeps the gateways from retrying at the same moment.
-        let wait = pause.mul_f64(rand::rng().random_range(0.5..1.0));
-        if Instant::now() + wait >= until {
-            return Err(FilingTrouble::Away);
+        let delay = backoff.mul_f64(rand::rng().random_range(0.5..1.0));
+        if Instant::now() + delay >= deadline {
+            return Err(SubmitError::Unavailable);
         }
-        metrics.retried();
-        sleep(wait).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        metrics.record_ledger_retry();
+        sleep(delay).await;
+        backoff = (backoff * 2).min(MAX_BACKOFF);
     }
 }
 
 /// Logs the IDs of the newly created requests. Each line lists a batch of IDs, because there may be
 /// thousands per second.
-pub(super) fn log_new(sealed: &[EncryptedSubmission], filed: &[SubmitResult]) {
-    for (sealed, filed) in sealed.chunks(BATCH).zip(filed.chunks(BATCH)) {
-        let all = sealed.iter().map(|sealed| sealed.id).zip(filed);
-        let new =
-            all.filter(|(id, filed)| matches!(filed, SubmitResult::Created) || **filed == SubmitResult::Duplicate(*id));
-        let new = Requests(new.map(|(id, _)| id));
-        if !new.is_empty() {
-            info!(request = %new, "request accepted");
+pub(super) fn log_accepted(submissions: &[EncryptedSubmission], outcome: &[SubmitResult]) {
+    for (submissions, outcome) in submissions.chunks(MAX_BATCH_SIZE).zip(outcome.chunks(MAX_BATCH_SIZE)) {
+        let pairs = submissions.iter().map(|submissions| submissions.id).zip(outcome);
+        let new_ids =
+            pairs.filter(|(id, outcome)| matches!(outcome, SubmitResult::Created) || **outcome == SubmitResult::Duplicate(*id));
+        let new_ids = RequestIds(new_ids.map(|(id, _)| id));
+        if !new_ids.is_empty() {
+            info!(request = %new_ids, "request accepted");
         }
     }
 }

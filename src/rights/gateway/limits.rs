@@ -23,19 +23,19 @@ use super::problem::{Problem, ProblemKind};
 use super::strict_json;
 
 /// Maximum body size of every endpoint except bulk submission.
-pub const SINGLE: usize = 256 << 10;
+pub const MAX_BODY_BYTES: usize = 256 << 10;
 /// Maximum body size of a bulk submission.
-pub const BULK: usize = 4 << 20;
-pub const BODY: Duration = Duration::from_secs(10);
+pub const MAX_BULK_BODY_BYTES: usize = 4 << 20;
+pub const BODY_READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of body bytes that one semaphore permit represents.
-const PIECE: usize = 1 << 10;
+const BYTES_PER_PERMIT: usize = 1 << 10;
 
 #[derive(Clone, Copy, Debug)]
-pub struct Bounds {
+pub struct LimiterConfig {
     /// Maximum number of concurrent requests.
-    pub in_flight: usize,
+    pub max_in_flight: usize,
     /// Maximum total size of the request bodies held in memory.
-    pub bytes: usize,
+    pub max_body_bytes: usize,
     /// Requests per second per client. Each item of a bulk submission counts as one request.
     pub rate: NonZeroU32,
     /// Maximum burst of requests per client.
@@ -43,58 +43,58 @@ pub struct Bounds {
 }
 
 /// Enforces the concurrency, memory and rate limits.
-pub struct Limits {
+pub struct RequestLimiter {
     in_flight: Arc<Semaphore>,
-    pieces: Arc<Semaphore>,
-    rates: DefaultKeyedRateLimiter<Arc<str>>,
+    body_memory: Arc<Semaphore>,
+    rate_limiter: DefaultKeyedRateLimiter<Arc<str>>,
     clock: DefaultClock,
 }
 
-impl std::fmt::Debug for Limits {
+impl std::fmt::Debug for RequestLimiter {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Limits(..)")
     }
 }
 
-fn busy() -> Problem {
-    Problem::passing(
+fn overloaded() -> Problem {
+    Problem::retryable(
         ProblemKind::Overloaded,
         "the gateway is handling too many concurrent requests, and no changes were made. Retry with the same Idempotency-Key",
         Duration::from_secs(1),
     )
 }
 
-impl Limits {
+impl RequestLimiter {
     #[must_use]
-    pub fn new(bounds: Bounds) -> Self {
-        let quota = Quota::per_second(bounds.rate).allow_burst(bounds.burst);
+    pub fn new(config: LimiterConfig) -> Self {
+        let quota = Quota::per_second(config.rate).allow_burst(config.burst);
         Self {
-            in_flight: Arc::new(Semaphore::new(bounds.in_flight)),
+            in_flight: Arc::new(Semaphore::new(config.max_in_flight)),
             // The largest body must fit.
-            pieces: Arc::new(Semaphore::new(bounds.bytes.max(BULK) / PIECE)),
-            rates: DefaultKeyedRateLimiter::keyed(quota),
+            body_memory: Arc::new(Semaphore::new(config.max_body_bytes.max(MAX_BULK_BODY_BYTES) / BYTES_PER_PERMIT)),
+            rate_limiter: DefaultKeyedRateLimiter::keyed(quota),
             clock: DefaultClock::default(),
         }
     }
 
     /// Reserves a concurrency slot until the permit is dropped. Returns 429 if none is free.
-    pub fn enter(&self) -> Result<OwnedSemaphorePermit, Problem> {
+    pub fn try_acquire(&self) -> Result<OwnedSemaphorePermit, Problem> {
         self.in_flight
             .clone()
             .try_acquire_owned()
-            .map_err(|_| busy())
+            .map_err(|_| overloaded())
     }
 
     /// Charges `requests` to the caller's rate limit. Returns 429 if the rate is exceeded, and 422
     /// if `requests` exceeds the burst size.
-    pub fn count(&self, caller: &Caller, requests: NonZeroU32) -> Result<(), Problem> {
-        match self.rates.check_key_n(&caller.name, requests) {
+    pub fn check_rate(&self, caller: &Caller, requests: NonZeroU32) -> Result<(), Problem> {
+        match self.rate_limiter.check_key_n(&caller.name, requests) {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(until)) => Err(Problem::passing(
+            Ok(Err(not_until)) => Err(Problem::retryable(
                 ProblemKind::RateLimited,
                 "the client exceeded its rate limit, and no changes were made. Retry after the Retry-After interval with the same \
                  Idempotency-Key",
-                until.wait_time_from(self.clock.now()),
+                not_until.wait_time_from(self.clock.now()),
             )),
             Err(capacity) => Err(Problem::new(
                 ProblemKind::Invalid,
@@ -107,8 +107,8 @@ impl Limits {
     }
 
     /// Drops the rate limiter state of idle clients. Call this periodically.
-    pub fn tidy(&self) {
-        self.rates.retain_recent();
+    pub fn evict_idle(&self) {
+        self.rate_limiter.retain_recent();
     }
 
     /// Reads and parses a JSON body of at most `max_bytes`. Its memory stays reserved until the
@@ -117,37 +117,37 @@ impl Limits {
     /// # Errors
     /// Returns 400, 408, 413 or 415 for an unacceptable body, and 429 if the memory limit is
     /// reached.
-    pub async fn json(
+    pub async fn read_json(
         &self,
         request: Request,
-        most: usize,
+        max_bytes: usize,
     ) -> Result<(Value, OwnedSemaphorePermit), Problem> {
         let (parts, body) = request.into_parts();
-        is_json(&parts.headers)?;
+        require_json_content_type(&parts.headers)?;
         let too_large = || {
             Problem::new(
                 ProblemKind::TooLarge,
                 format!(
                     "the request body exceeds this endpoint's limit of {} KiB",
-                    most >> 10
+                    max_bytes >> 10
                 ),
             )
         };
-        let room = match length(&parts.headers) {
-            Some(length) if length > most as u64 => return Err(too_large()),
-            Some(length) => usize::try_from(length).unwrap_or(most),
+        let reserved_bytes = match content_length(&parts.headers) {
+            Some(length) if length > max_bytes as u64 => return Err(too_large()),
+            Some(length) => usize::try_from(length).unwrap_or(max_bytes),
             // Without a `Content-Length`, reserve the maximum.
-            None => most,
+            None => max_bytes,
         };
-        let pieces = u32::try_from(room.div_ceil(PIECE)).unwrap_or(u32::MAX);
-        let held = self
-            .pieces
+        let permits = u32::try_from(reserved_bytes.div_ceil(BYTES_PER_PERMIT)).unwrap_or(u32::MAX);
+        let permit = self
+            .body_memory
             .clone()
-            .try_acquire_many_owned(pieces)
-            .map_err(|_| busy())?;
-        let bytes = match timeout(BODY, axum::body::to_bytes(body, most)).await {
+            .try_acquire_many_owned(permits)
+            .map_err(|_| overloaded())?;
+        let bytes = match timeout(BODY_READ_TIMEOUT, axum::body::to_bytes(body, max_bytes)).await {
             Ok(Ok(bytes)) => bytes,
-            Ok(Err(e)) if is_too_large(&e) => return Err(too_large()),
+            Ok(Err(e)) if is_length_limit_error(&e) => return Err(too_large()),
             Ok(Err(_)) => {
                 return Err(Problem::new(
                     ProblemKind::MalformedRequest,
@@ -156,22 +156,22 @@ impl Limits {
             }
             Err(_) => {
                 return Err(Problem::new(
-                    ProblemKind::TooSlow,
+                    ProblemKind::BodyTimeout,
                     format!(
                         "timed out after {}s reading the request body; no changes were made",
-                        BODY.as_secs()
+                        BODY_READ_TIMEOUT.as_secs()
                     ),
                 ));
             }
         };
-        Ok((strict_json::parse(&bytes)?, held))
+        Ok((strict_json::parse(&bytes)?, permit))
     }
 
     /// Returns 413 if a request to an endpoint that takes no body declares a large one, so that the
     /// server is not made to read it.
-    pub fn none(request: &Request<Body>) -> Result<(), Problem> {
-        match length(request.headers()) {
-            Some(length) if length > SINGLE as u64 => Err(Problem::new(
+    pub fn reject_large_body(request: &Request<Body>) -> Result<(), Problem> {
+        match content_length(request.headers()) {
+            Some(length) if length > MAX_BODY_BYTES as u64 => Err(Problem::new(
                 ProblemKind::TooLarge,
                 "the request body is too large; this endpoint does not require a body",
             )),
@@ -180,7 +180,7 @@ impl Limits {
     }
 }
 
-fn length(headers: &HeaderMap) -> Option<u64> {
+fn content_length(headers: &HeaderMap) -> Option<u64> {
     headers
         .get(header::CONTENT_LENGTH)?
         .to_str()
@@ -189,13 +189,13 @@ fn length(headers: &HeaderMap) -> Option<u64> {
         .ok()
 }
 
-fn is_json(headers: &HeaderMap) -> Result<(), Problem> {
-    let essence = headers
+fn require_json_content_type(headers: &HeaderMap) -> Result<(), Problem> {
+    let media_type = headers
         .get(header::CONTENT_TYPE)
         .and_then(|v| v.to_str().ok())
         .and_then(|v| v.split(';').next())
         .map(|v| v.trim().to_ascii_lowercase());
-    if essence.as_deref() == Some("application/json") {
+    if media_type.as_deref() == Some("application/json") {
         return Ok(());
     }
     Err(Problem::new(
@@ -204,7 +204,7 @@ fn is_json(headers: &HeaderMap) -> Result<(), Problem> {
     ))
 }
 
-fn is_too_large(e: &axum::Error) -> bool {
+fn is_length_limit_error(e: &axum::Error) -> bool {
     let mut source: Option<&dyn std::error::Error> = Some(e);
     while let Some(e) = source {
         if e.is::<http_body_util::LengthLimitError>() {
@@ -219,10 +219,10 @@ fn is_too_large(e: &axum::Error) -> bool {
 mod tests {
     use super::*;
 
-    fn limits() -> Limits {
-        Limits::new(Bounds {
-            in_flight: 2,
-            bytes: BULK,
+    fn test_limiter() -> RequestLimiter {
+        RequestLimiter::new(LimiterConfig {
+            max_in_flight: 2,
+            max_body_bytes: MAX_BULK_BODY_BYTES,
             rate: NonZeroU32::MIN,
             burst: NonZeroU32::new(3).unwrap(),
         })
@@ -237,76 +237,76 @@ mod tests {
         request.body(body).unwrap()
     }
 
-    async fn kind(limits: &Limits, request: Request, most: usize) -> Option<ProblemKind> {
-        limits.json(request, most).await.err().map(|p| p.kind)
+    async fn read_error_kind(limiter: &RequestLimiter, request: Request, max_bytes: usize) -> Option<ProblemKind> {
+        limiter.read_json(request, max_bytes).await.err().map(|p| p.kind)
     }
 
     #[tokio::test]
-    async fn a_large_body_is_refused_whether_or_not_its_length_is_said() {
-        let limits = limits();
+    async fn rejects_large_body_with_or_without_content_length() {
+        let limiter = test_limiter();
         // The body must not be read, because it never ends.
         let endless =
             || Body::from_stream(futures::stream::pending::<Result<Vec<u8>, std::io::Error>>());
         assert_eq!(
-            kind(&limits, post(endless(), Some(10 << 20)), SINGLE).await,
+            read_error_kind(&limiter, post(endless(), Some(10 << 20)), MAX_BODY_BYTES).await,
             Some(ProblemKind::TooLarge)
         );
-        let large = vec![b' '; SINGLE + 1];
+        let large = vec![b' '; MAX_BODY_BYTES + 1];
         assert_eq!(
-            kind(&limits, post(large.into(), None), SINGLE).await,
+            read_error_kind(&limiter, post(large.into(), None), MAX_BODY_BYTES).await,
             Some(ProblemKind::TooLarge)
         );
         assert_eq!(
-            kind(&limits, post("{}".into(), Some(2)), SINGLE).await,
+            read_error_kind(&limiter, post("{}".into(), Some(2)), MAX_BODY_BYTES).await,
             None
         );
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_body_that_never_ends_is_given_up() {
+    async fn times_out_on_stalled_body() {
         let endless =
             Body::from_stream(futures::stream::pending::<Result<Vec<u8>, std::io::Error>>());
         assert_eq!(
-            kind(&limits(), post(endless, Some(100)), SINGLE).await,
-            Some(ProblemKind::TooSlow)
+            read_error_kind(&test_limiter(), post(endless, Some(100)), MAX_BODY_BYTES).await,
+            Some(ProblemKind::BodyTimeout)
         );
     }
 
     #[tokio::test]
-    async fn room_is_for_all_bodies_together() {
-        let limits = limits();
-        let (_, held) = limits.json(post("{}".into(), None), BULK).await.unwrap();
+    async fn memory_limit_is_shared_by_all_bodies() {
+        let limiter = test_limiter();
+        let (_, permit) = limiter.read_json(post("{}".into(), None), MAX_BULK_BODY_BYTES).await.unwrap();
         assert_eq!(
-            kind(&limits, post("{}".into(), Some(2)), SINGLE).await,
+            read_error_kind(&limiter, post("{}".into(), Some(2)), MAX_BODY_BYTES).await,
             Some(ProblemKind::Overloaded)
         );
-        drop(held);
+        drop(permit);
         assert_eq!(
-            kind(&limits, post("{}".into(), Some(2)), SINGLE).await,
+            read_error_kind(&limiter, post("{}".into(), Some(2)), MAX_BODY_BYTES).await,
             None
         );
     }
 
     #[test]
-    fn places_come_back() {
-        let limits = limits();
-        let (one, _two) = (limits.enter().unwrap(), limits.enter().unwrap());
-        assert_eq!(limits.enter().unwrap_err().kind, ProblemKind::Overloaded);
-        drop(one);
-        assert!(limits.enter().is_ok());
+    fn dropping_permit_frees_concurrency_slot() {
+        let limiter = test_limiter();
+        let (first, _second) = (limiter.try_acquire().unwrap(), limiter.try_acquire().unwrap());
+        assert_eq!(limiter.try_acquire().unwrap_err().kind, ProblemKind::Overloaded);
+        drop(first);
+        assert!(limiter.try_acquire().is_ok());
     }
 
     #[test]
-    fn one_client_does_not_take_anothers_share() {
-        let limits = limits();
+    fn rate_limit_is_per_client() {
+        let limiter = test_limiter();
         let (a, b) = (Caller::service("a"), Caller::service("b"));
         let three = NonZeroU32::new(3).unwrap();
-        assert!(limits.count(&a, three).is_ok());
-        let problem = limits.count(&a, NonZeroU32::MIN).unwrap_err();
+        assert!(limiter.check_rate(&a, three).is_ok());
+        let problem = limiter.check_rate(&a, NonZeroU32::MIN).unwrap_err();
         assert_eq!(problem.kind, ProblemKind::RateLimited);
         assert!(problem.retry_after.is_some());
-        assert!(limits.count(&b, three).is_ok());
-        let never = limits.count(&b, NonZeroU32::new(4).unwrap()).unwrap_err();
-        assert_eq!(never.kind, ProblemKind::Invalid);
+        assert!(limiter.check_rate(&b, three).is_ok());
+        let over_burst = limiter.check_rate(&b, NonZeroU32::new(4).unwrap()).unwrap_err();
+        assert_eq!(over_burst.kind, ProblemKind::Invalid);
     }
 }

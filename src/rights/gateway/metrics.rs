@@ -18,13 +18,13 @@ use prometheus_client::registry::{Registry, Unit};
 
 use super::answers::{RuleTally, Tally, TargetTally};
 use super::problem::ProblemKind;
-use super::validate::word;
+use super::validate::wire_name;
 use domicile_api::rights_workflow::Regime;
 use domicile_ledger::model::{Channel, Submission};
 
 /// The `outcome` label of a submission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FilingOutcome {
+pub enum SubmissionOutcome {
     /// A new request was durably stored.
     Accepted,
     /// The request had already been submitted.
@@ -49,7 +49,7 @@ struct StateLabels {
 }
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct OtherLabels {
+struct KindStateLabels {
     r#type: &'static str,
     state: &'static str,
 }
@@ -71,42 +71,42 @@ struct ResultLabels {
 
 /// A gauge with one series per target.
 #[derive(Default)]
-struct BySink {
+struct PerTargetGauge {
     family: Family<SinkLabels, Gauge>,
-    shown: Mutex<BTreeSet<SinkLabels>>,
+    exported: Mutex<BTreeSet<SinkLabels>>,
 }
 
-impl BySink {
+impl PerTargetGauge {
     /// Sets each target's series to the sum of its values, and removes the series of all other
     /// targets.
-    fn show<'a>(&self, numbers: impl Iterator<Item = (&'a String, u64)>) {
+    fn set_all<'a>(&self, values: impl Iterator<Item = (&'a String, u64)>) {
         let mut sums: BTreeMap<SinkLabels, u64> = BTreeMap::new();
-        for (sink, n) in numbers {
+        for (sink, n) in values {
             *sums.entry(SinkLabels { sink: sink.clone() }).or_default() += n;
         }
         for (sink, n) in &sums {
-            self.family.get_or_create(sink).set(number(*n));
+            self.family.get_or_create(sink).set(to_gauge_value(*n));
         }
-        let now = sums.into_keys().collect();
-        let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
-        for gone in shown.difference(&now) {
-            self.family.remove(gone);
+        let current = sums.into_keys().collect();
+        let mut exported = self.exported.lock().unwrap_or_else(PoisonError::into_inner);
+        for stale in exported.difference(&current) {
+            self.family.remove(stale);
         }
-        *shown = now;
+        *exported = current;
     }
 }
 
-const OPEN: [&str; 4] = ["awaiting-approval", "open", "in-review", "ready"];
-const ENDED: [&str; 5] = [
+const OPEN_STATES: [&str; 4] = ["awaiting-approval", "open", "in-review", "ready"];
+const TERMINAL_STATES: [&str; 5] = [
     "closed",
     "nobody-found",
     "withdrawn",
     "unreadable",
     "expired",
 ];
-const OTHERS: [&str; 3] = ["access", "correction", "opt-out"];
+const NON_ERASURE_KINDS: [&str; 3] = ["access", "correction", "opt-out"];
 
-fn number(n: u64) -> i64 {
+fn to_gauge_value(n: u64) -> i64 {
     i64::try_from(n).unwrap_or(i64::MAX)
 }
 
@@ -116,17 +116,17 @@ pub struct Metrics {
     requests: Family<RequestLabels, Counter>,
     refused: Family<ReasonLabels, Counter>,
     reviews: Family<ResultLabels, Counter>,
-    open: Family<StateLabels, Gauge>,
-    others: Family<OtherLabels, Gauge>,
-    ended: Family<StateLabels, Gauge>,
-    failing: BySink,
-    retired: BySink,
-    findings: BySink,
+    open_requests: Family<StateLabels, Gauge>,
+    non_erasure_requests: Family<KindStateLabels, Gauge>,
+    finished_requests: Family<StateLabels, Gauge>,
+    failing_steps: PerTargetGauge,
+    retired_steps: PerTargetGauge,
+    findings: PerTargetGauge,
     held: Gauge,
     overdue: Gauge,
-    slack: Gauge<f64, AtomicU64>,
-    accept: Histogram,
-    batch: Histogram,
+    deadline_slack: Gauge<f64, AtomicU64>,
+    accept_duration: Histogram,
+    batch_size: Histogram,
     retries: Counter,
     in_flight: Gauge,
     connections: Gauge,
@@ -140,237 +140,237 @@ impl std::fmt::Debug for Metrics {
 }
 
 /// Histogram buckets in seconds. The latency objective of 20 ms is a bucket boundary.
-const ACCEPT: [f64; 13] = [
+const ACCEPT_DURATION_BUCKETS: [f64; 13] = [
     0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0,
 ];
-const BATCH: [f64; 9] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0];
+const BATCH_SIZE_BUCKETS: [f64; 9] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0];
 
 impl Default for Metrics {
     fn default() -> Self {
-        let mut r = Registry::with_prefix("rights");
-        let m = Self {
+        let mut registry = Registry::with_prefix("rights");
+        let metrics = Self {
             requests: Family::default(),
             refused: Family::default(),
             reviews: Family::default(),
-            open: Family::default(),
-            others: Family::default(),
-            ended: Family::default(),
-            failing: BySink::default(),
-            retired: BySink::default(),
-            findings: BySink::default(),
+            open_requests: Family::default(),
+            non_erasure_requests: Family::default(),
+            finished_requests: Family::default(),
+            failing_steps: PerTargetGauge::default(),
+            retired_steps: PerTargetGauge::default(),
+            findings: PerTargetGauge::default(),
             held: Gauge::default(),
             overdue: Gauge::default(),
-            slack: Gauge::default(),
-            accept: Histogram::new(ACCEPT),
-            batch: Histogram::new(BATCH),
+            deadline_slack: Gauge::default(),
+            accept_duration: Histogram::new(ACCEPT_DURATION_BUCKETS),
+            batch_size: Histogram::new(BATCH_SIZE_BUCKETS),
             retries: Counter::default(),
             in_flight: Gauge::default(),
             connections: Gauge::default(),
             ledger_reachable: Gauge::default(),
             registry: Registry::default(),
         };
-        r.register(
+        registry.register(
             "requests",
             "Number of privacy request submissions, by type, governing regime, channel and outcome",
-            m.requests.clone(),
+            metrics.requests.clone(),
         );
-        r.register(
+        registry.register(
             "refused",
             "Number of error responses and rejected bulk items, by problem type",
-            m.refused.clone(),
+            metrics.refused.clone(),
         );
-        r.register(
+        registry.register(
             "authentication_reviews",
             "Number of token and access reviews sent to the Kubernetes API server, by result",
-            m.reviews.clone(),
+            metrics.reviews.clone(),
         );
-        r.register(
+        registry.register(
             "open_requests",
             "Number of unfinished privacy requests, by state",
-            m.open.clone(),
+            metrics.open_requests.clone(),
         );
-        r.register(
+        registry.register(
             "other_requests",
             "Number of unfinished privacy requests other than erasure requests, by type and state",
-            m.others.clone(),
+            metrics.non_erasure_requests.clone(),
         );
-        r.register(
+        registry.register(
             "ended_requests",
             "Number of privacy requests that finished in the last 24 hours, by final state",
-            m.ended.clone(),
+            metrics.finished_requests.clone(),
         );
-        r.register(
+        registry.register(
             "failing_steps",
             "Number of steps that have failed and are not yet complete, by target. While a whole target is failing, the number includes \
              all of its pending steps",
-            m.failing.family.clone(),
+            metrics.failing_steps.family.clone(),
         );
-        r.register(
+        registry.register(
             "retired_steps",
             "Number of pending steps whose target was removed from the workflow, by target",
-            m.retired.family.clone(),
+            metrics.retired_steps.family.clone(),
         );
-        r.register(
+        registry.register(
             "rule_findings",
             "Number of problems that prevent requests from completing (unaccepted omissions and rule errors), by target",
-            m.findings.family.clone(),
+            metrics.findings.family.clone(),
         );
-        r.register(
+        registry.register(
             "held_requests",
             "Number of privacy requests that are complete in every target but held by an unaccepted omission (data that the rules do \
              not cover)",
-            m.held.clone(),
+            metrics.held.clone(),
         );
-        r.register(
+        registry.register(
             "overdue_requests",
             "Number of unfinished privacy requests that are past their legal deadline",
-            m.overdue.clone(),
+            metrics.overdue.clone(),
         );
-        r.register_with_unit(
+        registry.register_with_unit(
             "deadline_slack_min",
             "Time until the earliest legal deadline of any unfinished privacy request. Negative if that deadline has passed, and +Inf \
              if no request is unfinished",
             Unit::Seconds,
-            m.slack.clone(),
+            metrics.deadline_slack.clone(),
         );
-        r.register_with_unit(
+        registry.register_with_unit(
             "accept_duration",
             "Time from receiving a submission until it is durably stored in the ledger",
             Unit::Seconds,
-            m.accept.clone(),
+            metrics.accept_duration.clone(),
         );
-        r.register(
+        registry.register(
             "accept_batch_size",
             "Number of submitted requests per ledger transaction",
-            m.batch.clone(),
+            metrics.batch_size.clone(),
         );
-        r.register(
+        registry.register(
             "ledger_retries",
             "Number of transactions that were retried because the ledger was unavailable",
-            m.retries.clone(),
+            metrics.retries.clone(),
         );
-        r.register(
+        registry.register(
             "requests_in_flight",
             "Number of HTTP requests in progress",
-            m.in_flight.clone(),
+            metrics.in_flight.clone(),
         );
-        r.register(
+        registry.register(
             "connections",
             "Number of open client connections",
-            m.connections.clone(),
+            metrics.connections.clone(),
         );
-        r.register(
+        registry.register(
             "ledger_reachable",
             "1 if the most recent attempt to read the ledger succeeded, 0 otherwise",
-            m.ledger_reachable.clone(),
+            metrics.ledger_reachable.clone(),
         );
-        Self { registry: r, ..m }
+        Self { registry, ..metrics }
     }
 }
 
 impl Metrics {
-    pub fn filed(&self, what: &Labels, outcome: FilingOutcome) {
+    pub fn record_submission(&self, submission: &SubmissionLabels, outcome: SubmissionOutcome) {
         let outcome = match outcome {
-            FilingOutcome::Accepted => "accepted",
-            FilingOutcome::Repeated => "repeated",
-            FilingOutcome::Conflict => "conflict",
-            FilingOutcome::Unavailable => "unavailable",
+            SubmissionOutcome::Accepted => "accepted",
+            SubmissionOutcome::Repeated => "repeated",
+            SubmissionOutcome::Conflict => "conflict",
+            SubmissionOutcome::Unavailable => "unavailable",
         };
         let labels = RequestLabels {
-            r#type: what.kind.clone(),
-            regime: what.regime.clone(),
-            channel: what.channel.clone(),
+            r#type: submission.kind.clone(),
+            regime: submission.regime.clone(),
+            channel: submission.channel.clone(),
             outcome,
         };
         self.requests.get_or_create(&labels).inc();
     }
 
     /// Counts an error response or a rejected bulk item.
-    pub fn refused(&self, kind: ProblemKind) {
+    pub fn record_problem(&self, kind: ProblemKind) {
         let reason = kind.slug();
         self.refused.get_or_create(&ReasonLabels { reason }).inc();
     }
 
     /// Counts a token review by the API server.
-    pub fn reviewed(&self, result: &'static str) {
+    pub fn record_review(&self, result: &'static str) {
         self.reviews.get_or_create(&ResultLabels { result }).inc();
     }
 
     /// Records the time from receiving a submission until it was durable.
-    pub fn accepted_after(&self, took: Duration) {
-        self.accept.observe(took.as_secs_f64());
+    pub fn observe_accept_duration(&self, duration: Duration) {
+        self.accept_duration.observe(duration.as_secs_f64());
     }
 
     /// Records the number of submissions in one transaction.
-    pub fn batch(&self, filings: usize) {
-        self.batch
-            .observe(u32::try_from(filings).unwrap_or(u32::MAX).into());
+    pub fn observe_batch_size(&self, submissions: usize) {
+        self.batch_size
+            .observe(u32::try_from(submissions).unwrap_or(u32::MAX).into());
     }
 
-    pub fn retried(&self) {
+    pub fn record_ledger_retry(&self) {
         self.retries.inc();
     }
 
     /// Counts a request as in flight until the guard is dropped.
     #[must_use]
-    pub fn in_flight(&self) -> Up {
-        Up::of(&self.in_flight)
+    pub fn track_request(&self) -> GaugeGuard {
+        GaugeGuard::new(&self.in_flight)
     }
 
     /// Counts a connection as open until the guard is dropped.
     #[must_use]
-    pub fn connection(&self) -> Up {
-        Up::of(&self.connections)
+    pub fn track_connection(&self) -> GaugeGuard {
+        GaugeGuard::new(&self.connections)
     }
 
     /// Updates the backlog gauges, and marks the ledger as reachable.
-    pub fn backlog(&self, tally: &Tally) {
-        for state in OPEN {
-            let n = number(tally.in_state(state));
-            self.open.get_or_create(&StateLabels { state }).set(n);
+    pub fn update_backlog(&self, counts: &Tally) {
+        for state in OPEN_STATES {
+            let n = to_gauge_value(counts.count_in_state(state));
+            self.open_requests.get_or_create(&StateLabels { state }).set(n);
         }
-        for r#type in OTHERS {
-            for state in OPEN {
-                let mut all = tally.others.iter();
-                let of = all.find(|o| o.kind == r#type && o.state == state);
-                let n = number(of.map_or(0, |o| o.count));
-                self.others
-                    .get_or_create(&OtherLabels { r#type, state })
+        for r#type in NON_ERASURE_KINDS {
+            for state in OPEN_STATES {
+                let mut entries = counts.others.iter();
+                let matching = entries.find(|o| o.kind == r#type && o.state == state);
+                let n = to_gauge_value(matching.map_or(0, |o| o.count));
+                self.non_erasure_requests
+                    .get_or_create(&KindStateLabels { r#type, state })
                     .set(n);
             }
         }
-        for state in ENDED {
-            let of = tally.ended.iter().filter(|e| e.state == state);
-            let n = number(of.map(|e| e.count).sum());
-            self.ended.get_or_create(&StateLabels { state }).set(n);
+        for state in TERMINAL_STATES {
+            let matching = counts.ended.iter().filter(|e| e.state == state);
+            let n = to_gauge_value(matching.map(|e| e.count).sum());
+            self.finished_requests.get_or_create(&StateLabels { state }).set(n);
         }
-        let targets = || tally.targets.iter();
+        let targets = || counts.targets.iter();
         let failing = |t: &TargetTally| if t.retired { 0 } else { t.failing };
-        self.failing
-            .show(targets().map(|t| (&t.target, failing(t))));
-        let waiting = |t: &TargetTally| if t.retired { t.undone() } else { 0 };
-        self.retired
-            .show(targets().map(|t| (&t.target, waiting(t))));
-        let serious = |f: &RuleTally| u64::from(f.is_serious());
-        let findings = tally.findings.iter();
+        self.failing_steps
+            .set_all(targets().map(|t| (&t.target, failing(t))));
+        let retired_steps = |t: &TargetTally| if t.retired { t.pending_steps() } else { 0 };
+        self.retired_steps
+            .set_all(targets().map(|t| (&t.target, retired_steps(t))));
+        let needs_action = |f: &RuleTally| u64::from(f.needs_action());
+        let findings = counts.findings.iter();
         self.findings
-            .show(findings.map(|f| (&f.target, serious(f))));
-        self.held.set(number(tally.held));
+            .set_all(findings.map(|f| (&f.target, needs_action(f))));
+        self.held.set(to_gauge_value(counts.held));
         self.overdue
-            .set(number(tally.requests.iter().map(|r| r.overdue).sum()));
-        let nearest = tally.nearest_deadline;
-        let slack = nearest.map(|at| at.duration_since(tally.at).as_secs_f64());
-        self.slack.set(slack.unwrap_or(f64::INFINITY));
+            .set(to_gauge_value(counts.requests.iter().map(|r| r.overdue).sum()));
+        let nearest = counts.nearest_deadline;
+        let slack = nearest.map(|at| at.duration_since(counts.at).as_secs_f64());
+        self.deadline_slack.set(slack.unwrap_or(f64::INFINITY));
         self.ledger_reachable.set(1);
     }
 
-    pub fn ledger_away(&self) {
+    pub fn mark_ledger_unreachable(&self) {
         self.ledger_reachable.set(0);
     }
 
     /// Encodes all metrics as OpenMetrics text.
     #[must_use]
-    pub fn text(&self) -> String {
+    pub fn render(&self) -> String {
         let mut out = String::new();
         // Writing to a String can't fail.
         let _ = encode(&mut out, &self.registry);
@@ -380,16 +380,16 @@ impl Metrics {
 
 /// Increments a gauge on creation and decrements it on drop.
 #[derive(Debug)]
-pub struct Up(Gauge);
+pub struct GaugeGuard(Gauge);
 
-impl Up {
-    fn of(gauge: &Gauge) -> Self {
+impl GaugeGuard {
+    fn new(gauge: &Gauge) -> Self {
         gauge.inc();
         Self(gauge.clone())
     }
 }
 
-impl Drop for Up {
+impl Drop for GaugeGuard {
     fn drop(&mut self) {
         self.0.dec();
     }
@@ -397,21 +397,21 @@ impl Drop for Up {
 
 /// The metric labels of a submission.
 #[derive(Clone, Debug)]
-pub struct Labels {
+pub struct SubmissionLabels {
     kind: String,
     regime: String,
     channel: String,
 }
 
-impl Labels {
+impl SubmissionLabels {
     /// Creates the labels. `governing` is the regime with the earliest deadline.
     #[must_use]
-    pub fn of(filing: &Submission, governing: Regime) -> Self {
-        let channel: Channel = filing.channel;
+    pub fn new(submission: &Submission, governing: Regime) -> Self {
+        let channel: Channel = submission.channel;
         Self {
-            kind: word(filing.kind),
-            regime: word(governing),
-            channel: word(channel),
+            kind: wire_name(submission.kind),
+            regime: wire_name(governing),
+            channel: wire_name(channel),
         }
     }
 }

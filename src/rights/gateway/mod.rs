@@ -55,30 +55,30 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use answers::Tally;
-use api::{Gateway, Shared};
-use auth::Authentication;
-use auth::questions::Subject;
-use auth::reviews::Tokens;
+use api::{Gateway, SharedGateway};
+use auth::Authenticator;
+use auth::questions::ReviewScope;
+use auth::reviews::TokenAuthenticator;
 use domicile_api::names::rights::{GATEWAY_PORT, paths};
 use domicile_shared::log_line::set_process_field;
 use metrics::Metrics;
-use serve::{Phase, Server};
+use serve::{ServerPhase, HttpServer};
 
 /// How long to wait for in-flight requests at shutdown.
-const FINISH: Duration = Duration::from_secs(15);
-const PROBES: serve::Bounds = serve::Bounds {
-    connections: 32,
-    age: Duration::from_secs(60),
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
+const PROBE_CONNECTION_LIMITS: serve::ConnectionLimits = serve::ConnectionLimits {
+    max_connections: 32,
+    max_age: Duration::from_secs(60),
 };
 /// Minimum interval between backlog counts. After a slow count, the interval is
 /// `COUNT_INTERVAL_FACTOR` times the query's duration.
-const COUNT: Duration = Duration::from_secs(10);
-const COUNT_SHARE: u32 = 100;
+const MIN_COUNT_INTERVAL: Duration = Duration::from_secs(10);
+const COUNT_INTERVAL_FACTOR: u32 = 100;
 /// Maximum interval between backlog counts. A count may have been slow only because of a failover,
 /// and its result is soon stale.
-const COUNT_MOST: Duration = Duration::from_secs(30);
+const MAX_COUNT_INTERVAL: Duration = Duration::from_secs(30);
 /// Retry interval until the ledger has been reached for the first time.
-const TRY: Duration = Duration::from_secs(1);
+const STARTUP_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Arguments of `domicile gateway`.
 #[derive(Clone, Debug, clap::Args)]
@@ -156,7 +156,7 @@ pub struct Args {
 
 /// The addresses that the server has bound.
 #[derive(Clone, Copy, Debug)]
-pub struct Addresses {
+pub struct ListenAddresses {
     /// Serves the API.
     pub https: SocketAddr,
     /// Serves probes and metrics.
@@ -180,53 +180,53 @@ pub async fn run_with(
     args: Args,
     client: Client,
     stop: CancellationToken,
-    listening: impl FnOnce(Addresses),
+    on_listening: impl FnOnce(ListenAddresses),
 ) -> anyhow::Result<()> {
     let metrics = Arc::new(Metrics::default());
-    let settings = settings::GatewaySettings::follow(settings::Places {
+    let settings = settings::GatewaySettings::load_and_watch(settings::SettingsSources {
         config: args.config.clone(),
-        tls: args.tls.clone(),
-        keys: args.keys.clone(),
-        connections: args.ledger_connections,
+        tls_dir: args.tls.clone(),
+        keys_dir: args.keys.clone(),
+        max_ledger_connections: args.ledger_connections,
     })?;
-    let tls = tls::follow(tls::TlsFiles {
-        serving: args.serving.clone(),
+    let tls = tls::load_and_watch(tls::TlsFiles {
+        serving_dir: args.serving.clone(),
         client_ca: args.client_ca.clone(),
-        own: None,
+        sni_host: None,
     })?;
     let workflow = settings.workflow();
     set_process_field("namespace", &workflow.namespace);
     set_process_field("workflow", &workflow.name);
-    let subject = Subject {
+    let scope = ReviewScope {
         namespace: workflow.namespace.clone(),
         workflow: workflow.name.clone(),
         audiences: args.audiences.clone(),
     };
     anyhow::ensure!(
-        subject.audiences.iter().any(|a| !a.is_empty()),
+        scope.audiences.iter().any(|a| !a.is_empty()),
         "--audience must not be empty: the gateway would otherwise accept tokens issued for other services"
     );
-    let tokens = Tokens::new(client, subject, metrics.clone());
-    let allowed: BTreeSet<String> = args.allow_cn.iter().cloned().collect();
-    let (group_commit, committing) = group_commit::GroupCommit::start(
+    let tokens = TokenAuthenticator::new(client, scope, metrics.clone());
+    let allowed_common_names: BTreeSet<String> = args.allow_cn.iter().cloned().collect();
+    let (group_commit, commit_tasks) = group_commit::GroupCommit::start(
         Arc::new(settings.clone()),
         metrics.clone(),
         args.in_flight,
     );
-    let gateway: Shared = Arc::new(Gateway {
+    let gateway: SharedGateway = Arc::new(Gateway {
         settings,
-        authentication: Authentication::new(tokens, allowed),
-        limits: limits::Limits::new(limits::Bounds {
-            in_flight: args.in_flight,
-            bytes: args.bodies_mib << 20,
+        authenticator: Authenticator::new(tokens, allowed_common_names),
+        limiter: limits::RequestLimiter::new(limits::LimiterConfig {
+            max_in_flight: args.in_flight,
+            max_body_bytes: args.bodies_mib << 20,
             rate: args.rate,
             burst: args.burst,
         }),
         group_commit,
         metrics: metrics.clone(),
-        counts: api::read::Counted::default(),
-        archives: Arc::new(Semaphore::new(api::archive::AT_A_TIME)),
-        closing: args.no_new_requests,
+        counts_cache: api::read::CountsCache::default(),
+        download_permits: Arc::new(Semaphore::new(api::archive::MAX_CONCURRENT_DOWNLOADS)),
+        rejects_new_requests: args.no_new_requests,
     });
 
     let bind = async |address: SocketAddr| {
@@ -235,96 +235,96 @@ pub async fn run_with(
             .with_context(|| format!("failed to listen on {address}"))
     };
     let (https, http) = (bind(args.https).await?, bind(args.http).await?);
-    listening(Addresses {
+    on_listening(ListenAddresses {
         https: https.local_addr()?,
         http: http.local_addr()?,
     });
     info!("gateway is accepting requests");
 
-    let (phase_tx, phase) = watch::channel(Phase::Serving);
-    let (counted_tx, counted) = watch::channel(None);
+    let (phase_tx, phase) = watch::channel(ServerPhase::Serving);
+    let (counts_tx, counts) = watch::channel(None);
     // The probe server never leaves the `Serving` phase. It outlives the API server, so that probes
     // can observe the shutdown.
-    let (_probing, forever) = watch::channel(Phase::Serving);
-    let probes = Server {
+    let (_probe_phase_tx, probe_phase) = watch::channel(ServerPhase::Serving);
+    let probes = HttpServer {
         listener: http,
         tls: None,
-        app: probes::router(probes::View {
-            counted,
+        app: probes::router(probes::ProbeState {
+            counts,
             phase: phase.clone(),
             metrics: metrics.clone(),
         }),
-        bounds: PROBES,
-        phase: forever,
+        limits: PROBE_CONNECTION_LIMITS,
+        phase: probe_phase,
         metrics: None,
     };
-    let server = Server {
+    let server = HttpServer {
         listener: https,
         tls: Some(tls),
         app: api::router(gateway.clone()),
-        bounds: serve::Bounds {
-            connections: args.connections,
-            age: Duration::from_secs(args.connection_seconds),
+        limits: serve::ConnectionLimits {
+            max_connections: args.connections,
+            max_age: Duration::from_secs(args.connection_seconds),
         },
         phase,
         metrics: Some(metrics),
     };
-    let mut beside = JoinSet::new();
-    beside.spawn(probes.run());
-    beside.spawn(keep_counting(gateway, counted_tx));
-    let mut serving = tokio::spawn(server.run());
+    let mut background_tasks = JoinSet::new();
+    background_tasks.spawn(probes.run());
+    background_tasks.spawn(run_maintenance_loop(gateway, counts_tx));
+    let mut server_task = tokio::spawn(server.run());
 
     tokio::select! {
         () = stop.cancelled() => {}
-        _ = &mut serving => anyhow::bail!("the HTTPS server stopped unexpectedly"),
+        _ = &mut server_task => anyhow::bail!("the HTTPS server stopped unexpectedly"),
     }
     info!("shutting down; the readiness probe now fails");
-    phase_tx.send_replace(Phase::Leaving);
+    phase_tx.send_replace(ServerPhase::Draining);
     // Keep serving until load balancers have stopped routing to this replica.
     sleep(Duration::from_secs(args.leave_seconds)).await;
-    phase_tx.send_replace(Phase::Closing);
-    if timeout(FINISH, &mut serving).await.is_err() {
+    phase_tx.send_replace(ServerPhase::Closing);
+    if timeout(DRAIN_TIMEOUT, &mut server_task).await.is_err() {
         warn!(
             "timed out waiting for in-flight requests at shutdown; aborting them without acknowledgment"
         );
-        serving.abort();
+        server_task.abort();
     }
-    drop(committing);
+    drop(commit_tasks);
     Ok(())
 }
 
 /// Periodically refreshes the backlog counts and evicts idle clients from the rate limiters.
-async fn keep_counting(gateway: Shared, last: watch::Sender<Option<Arc<Tally>>>) {
+async fn run_maintenance_loop(gateway: SharedGateway, counts_tx: watch::Sender<Option<Arc<Tally>>>) {
     loop {
         let ledger = gateway.settings.ledger();
-        let began = tokio::time::Instant::now();
-        let counted = backlog::count(&ledger).await;
-        let took = began.elapsed();
-        gateway.limits.tidy();
-        gateway.authentication.tidy();
-        let wait = match counted {
-            Ok(tally) => {
-                if last.borrow().is_none() {
+        let started_at = tokio::time::Instant::now();
+        let result = backlog::read_counts(&ledger).await;
+        let elapsed = started_at.elapsed();
+        gateway.limiter.evict_idle();
+        gateway.authenticator.evict_idle();
+        let delay = match result {
+            Ok(counts) => {
+                if counts_tx.borrow().is_none() {
                     info!("connected to the ledger");
                 }
-                gateway.metrics.backlog(&tally);
-                last.send_replace(Some(Arc::new(tally)));
+                gateway.metrics.update_backlog(&counts);
+                counts_tx.send_replace(Some(Arc::new(counts)));
                 // Jitter keeps gateways that started together from querying at the same time.
                 let jitter = rand::rng().random_range(0.8..1.2);
-                (took * COUNT_SHARE)
-                    .clamp(COUNT, COUNT_MOST)
+                (elapsed * COUNT_INTERVAL_FACTOR)
+                    .clamp(MIN_COUNT_INTERVAL, MAX_COUNT_INTERVAL)
                     .mul_f64(jitter)
             }
             Err(e) => {
-                gateway.metrics.ledger_away();
+                gateway.metrics.mark_ledger_unreachable();
                 warn!(error = %e, "failed to read request counts from the ledger");
-                if last.borrow().is_some() {
-                    COUNT / 2
+                if counts_tx.borrow().is_some() {
+                    MIN_COUNT_INTERVAL / 2
                 } else {
-                    TRY
+                    STARTUP_RETRY_INTERVAL
                 }
             }
         };
-        sleep(wait).await;
+        sleep(delay).await;
     }
 }

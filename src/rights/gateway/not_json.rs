@@ -7,184 +7,184 @@
 
 /// A description of a mistake, and its remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Cause {
-    what: &'static str,
+pub struct Diagnosis {
+    description: &'static str,
     remedy: &'static str,
 }
 
-const fn cause(what: &'static str, remedy: &'static str) -> Cause {
-    Cause { what, remedy }
+const fn diagnosis(description: &'static str, remedy: &'static str) -> Diagnosis {
+    Diagnosis { description, remedy }
 }
 
-const SAVE: &str = "encode it as UTF-8 and send it again";
-const ONE: &str = "send a single JSON object";
+const REMEDY_USE_UTF8: &str = "encode it as UTF-8 and send it again";
+const REMEDY_SEND_OBJECT: &str = "send a single JSON object";
 
-const EMPTY: Cause = cause("the request body is empty", ONE);
-const COMPRESSED: Cause = cause(
+const EMPTY_BODY: Diagnosis = diagnosis("the request body is empty", REMEDY_SEND_OBJECT);
+const COMPRESSED: Diagnosis = diagnosis(
     "the request body is compressed or is a binary file",
     "send uncompressed JSON",
 );
-const WIDE: Cause = cause("the request body is encoded as UTF-16 or UTF-32", SAVE);
-const BROKEN_OFF: Cause = cause(
+const UTF16_OR_UTF32: Diagnosis = diagnosis("the request body is encoded as UTF-16 or UTF-32", REMEDY_USE_UTF8);
+const TRUNCATED_UTF8: Diagnosis = diagnosis(
     "the request body ends in the middle of a UTF-8 character",
     "send the complete body",
 );
-const ENCODING: Cause = cause(
+const INVALID_UTF8: Diagnosis = diagnosis(
     "the request body is not valid UTF-8 and may use another encoding, such as Windows-1252",
-    SAVE,
+    REMEDY_USE_UTF8,
 );
-const MARKUP: Cause = cause("the request body is XML or HTML, not JSON", ONE);
-const FORM: Cause = cause("the request body is form data, not JSON", ONE);
-const YAML: Cause = cause("the request body is YAML or plain text, not JSON", ONE);
-const FENCE: Cause = cause(
+const MARKUP: Diagnosis = diagnosis("the request body is XML or HTML, not JSON", REMEDY_SEND_OBJECT);
+const FORM_DATA: Diagnosis = diagnosis("the request body is form data, not JSON", REMEDY_SEND_OBJECT);
+const YAML: Diagnosis = diagnosis("the request body is YAML or plain text, not JSON", REMEDY_SEND_OBJECT);
+const MARKDOWN_FENCE: Diagnosis = diagnosis(
     "the request body is a Markdown code block",
     "send only the JSON between the ``` markers",
 );
-const COMMA_AT_END: Cause = cause("the JSON has a trailing comma before } or ]", "remove it");
-const COMMA_TOO_MANY: Cause = cause("the JSON has an extra comma", "remove it");
-const SINGLE_QUOTES: Cause = cause(
+const TRAILING_COMMA: Diagnosis = diagnosis("the JSON has a trailing comma before } or ]", "remove it");
+const EXTRA_COMMA: Diagnosis = diagnosis("the JSON has an extra comma", "remove it");
+const SINGLE_QUOTES: Diagnosis = diagnosis(
     "the JSON uses single quotes",
     "enclose keys and strings in double quotes",
 );
-const CURLY_QUOTES: Cause = cause(
+const CURLY_QUOTES: Diagnosis = diagnosis(
     "the JSON uses typographic (curly) quotes",
     "enclose keys and strings in straight double quotes",
 );
-const COMMENT: Cause = cause(
+const COMMENT: Diagnosis = diagnosis(
     "the request body contains a comment, which JSON does not allow",
     "remove it",
 );
-const NO_NUMBER: Cause = cause(
+const INVALID_NUMBER: Diagnosis = diagnosis(
     "the JSON contains an invalid number",
     "if it is an identifier, enclose it in double quotes",
 );
-const NO_VALUE: Cause = cause(
+const NON_JSON_LITERAL: Diagnosis = diagnosis(
     "the request body contains NaN, Infinity, undefined or a similar value, which JSON does not allow",
     "omit the field",
 );
-const CAPITAL: Cause = cause(
+const PYTHON_LITERAL: Diagnosis = diagnosis(
     "the JSON contains a Python-style True, False or None",
     "use true, false or null",
 );
-const NO_QUOTES: Cause = cause(
+const UNQUOTED_STRING: Diagnosis = diagnosis(
     "the JSON contains an unquoted key or string",
     "enclose it in double quotes; if your shell strips the quotes, send the body from a file",
 );
-const INVISIBLE: Cause = cause(
+const INVISIBLE_CHARACTER: Diagnosis = diagnosis(
     "the JSON contains an invisible character, such as a non-breaking space",
     "replace it with a regular space",
 );
-const LINE_BREAK: Cause = cause(
+const UNESCAPED_CONTROL_CHARACTER: Diagnosis = diagnosis(
     "a JSON string contains an unescaped line break or tab",
     "escape the character, or add the missing closing quote",
 );
-const BACKSLASH: Cause = cause(
+const UNESCAPED_BACKSLASH: Diagnosis = diagnosis(
     "a JSON string contains an unescaped backslash",
     "escape it with a second backslash",
 );
-const MORE: Cause = cause(
+const TRAILING_DATA: Diagnosis = diagnosis(
     "the request body has extra data after the JSON object",
     "send a single JSON object, or use /v1/requests/bulk to submit several requests",
 );
-const SEPARATOR: Cause = cause(
+const MISSING_SEPARATOR: Diagnosis = diagnosis(
     "the JSON is missing a comma or a colon",
     "separate fields with commas, and put a colon after each key",
 );
-const UNFINISHED: Cause = cause("the JSON ends unexpectedly", "send the complete body");
-const OTHER: Cause = cause("the request body is not valid JSON", ONE);
+const UNEXPECTED_EOF: Diagnosis = diagnosis("the JSON ends unexpectedly", "send the complete body");
+const INVALID_JSON: Diagnosis = diagnosis("the request body is not valid JSON", REMEDY_SEND_OBJECT);
 
 /// Formats the error message, with the line and column of the byte `offset`.
-fn words(cause: Cause, text: &str, at: usize) -> String {
-    let before = text.get(..at).unwrap_or(text);
-    let line = before.matches('\n').count() + 1;
-    let column = before.chars().rev().take_while(|c| *c != '\n').count() + 1;
+fn format_message(cause: Diagnosis, text: &str, offset: usize) -> String {
+    let prefix = text.get(..offset).unwrap_or(text);
+    let line = prefix.matches('\n').count() + 1;
+    let column = prefix.chars().rev().take_while(|c| *c != '\n').count() + 1;
     format!(
         "{} (line {line}, column {column}): {}",
-        cause.what, cause.remedy
+        cause.description, cause.remedy
     )
 }
 
 /// Decodes the body as UTF-8 and strips a byte order mark (BOM). If the body is empty or not UTF-8,
 /// returns a message with the likely cause and the remedy.
-pub fn text_of(body: &[u8]) -> Result<&str, String> {
-    let plain = |cause: Cause| format!("{}: {}", cause.what, cause.remedy);
+pub fn decode_utf8(body: &[u8]) -> Result<&str, String> {
+    let message = |cause: Diagnosis| format!("{}: {}", cause.description, cause.remedy);
     let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
     if body.trim_ascii().is_empty() {
-        return Err(plain(EMPTY));
+        return Err(message(EMPTY_BODY));
     }
     // Magic numbers of gzip, zstd and ZIP (which includes office documents).
-    let packed: [&[u8]; 3] = [b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"PK\x03\x04"];
-    if packed.iter().any(|begin| body.starts_with(begin)) {
-        return Err(plain(COMPRESSED));
+    let magic_numbers: [&[u8]; 3] = [b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"PK\x03\x04"];
+    if magic_numbers.iter().any(|magic| body.starts_with(magic)) {
+        return Err(message(COMPRESSED));
     }
-    let marked = body.starts_with(b"\xff\xfe") || body.starts_with(b"\xfe\xff");
+    let has_utf16_bom = body.starts_with(b"\xff\xfe") || body.starts_with(b"\xfe\xff");
     // Even without a BOM, the leading ASCII characters of UTF-16 or UTF-32 JSON contain NUL bytes.
-    if marked || body.iter().take(4).any(|byte| *byte == 0) {
-        return Err(plain(WIDE));
+    if has_utf16_bom || body.iter().take(4).any(|byte| *byte == 0) {
+        return Err(message(UTF16_OR_UTF32));
     }
     std::str::from_utf8(body).map_err(|e| {
-        let good = body.get(..e.valid_up_to()).unwrap_or_default();
-        let good = std::str::from_utf8(good).unwrap_or_default();
+        let valid_prefix = body.get(..e.valid_up_to()).unwrap_or_default();
+        let valid_prefix = std::str::from_utf8(valid_prefix).unwrap_or_default();
         let cause = match e.error_len() {
-            Some(_) => ENCODING,
-            None => BROKEN_OFF,
+            Some(_) => INVALID_UTF8,
+            None => TRUNCATED_UTF8,
         };
-        words(cause, good, good.len())
+        format_message(cause, valid_prefix, valid_prefix.len())
     })
 }
 
 /// Returns the error message for `text`, which the JSON parser rejected at `line` and `column`
 /// (counted in bytes).
 #[must_use]
-pub fn why(text: &str, line: usize, column: usize, ends_early: bool) -> String {
-    let begins: usize = text
+pub fn diagnose(text: &str, line: usize, column: usize, is_eof: bool) -> String {
+    let line_start: usize = text
         .split_inclusive('\n')
         .take(line.saturating_sub(1))
         .map(str::len)
         .sum();
-    let mut stopped = (begins + column.saturating_sub(1)).min(text.len());
-    while !text.is_char_boundary(stopped) {
-        stopped -= 1;
+    let mut error_offset = (line_start + column.saturating_sub(1)).min(text.len());
+    while !text.is_char_boundary(error_offset) {
+        error_offset -= 1;
     }
-    if let Some(cause) = of_another_kind(text) {
-        return words(cause, text, 0);
+    if let Some(cause) = detect_other_format(text) {
+        return format_message(cause, text, 0);
     }
-    match first_oddity(text) {
+    match find_first_error(text) {
         // A mistake after the parser's position is not the one that stopped the parser.
-        Some((at, cause)) if at <= stopped => words(cause, text, at),
-        _ if ends_early => words(UNFINISHED, text, text.len()),
-        _ => words(OTHER, text, stopped),
+        Some((offset, cause)) if offset <= error_offset => format_message(cause, text, offset),
+        _ if is_eof => format_message(UNEXPECTED_EOF, text, text.len()),
+        _ => format_message(INVALID_JSON, text, error_offset),
     }
 }
 
 /// Detects a body that is in a different format altogether, such as form data, markup or YAML.
-fn of_another_kind(text: &str) -> Option<Cause> {
+fn detect_other_format(text: &str) -> Option<Diagnosis> {
     let text = text.trim_start();
     if text.starts_with('<') {
         return Some(MARKUP);
     }
     if text.starts_with("```") {
-        return Some(FENCE);
+        return Some(MARKDOWN_FENCE);
     }
     if text.starts_with("--") && text.contains("Content-Disposition") {
-        return Some(FORM);
+        return Some(FORM_DATA);
     }
     if text.starts_with("---") {
         return Some(YAML);
     }
-    let named = |c: char| c.is_ascii_alphanumeric() || "_-.%+[]".contains(c);
-    let name = text.len() - text.trim_start_matches(named).len();
-    let letter = text.starts_with(|c: char| c.is_ascii_alphabetic());
-    match text.get(name..)?.chars().next()? {
-        '=' if letter => Some(FORM),
-        ':' if letter => Some(YAML),
+    let is_key_char = |c: char| c.is_ascii_alphanumeric() || "_-.%+[]".contains(c);
+    let key_len = text.len() - text.trim_start_matches(is_key_char).len();
+    let starts_with_letter = text.starts_with(|c: char| c.is_ascii_alphabetic());
+    match text.get(key_len..)?.chars().next()? {
+        '=' if starts_with_letter => Some(FORM_DATA),
+        ':' if starts_with_letter => Some(YAML),
         _ => None,
     }
 }
 
 /// The kind of the previous token, which determines what may follow.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Before {
+enum PreviousToken {
     /// The start of the input, `{`, `[` or `:`.
     Opening,
     /// A comma at this byte offset.
@@ -194,94 +194,94 @@ enum Before {
 }
 
 /// Returns the byte offset and the diagnosis of the first construct that is invalid in JSON.
-fn first_oddity(text: &str) -> Option<(usize, Cause)> {
-    let (mut at, mut depth, mut before) = (0, 0usize, Before::Opening);
-    while let Some(c) = text.get(at..)?.chars().next() {
-        let mut end = at + c.len_utf8();
+fn find_first_error(text: &str) -> Option<(usize, Diagnosis)> {
+    let (mut offset, mut depth, mut previous) = (0, 0usize, PreviousToken::Opening);
+    while let Some(c) = text.get(offset..)?.chars().next() {
+        let mut end = offset + c.len_utf8();
         match c {
             ' ' | '\t' | '\r' | '\n' => {}
-            ',' => match before {
-                Before::Value if depth > 0 => before = Before::Comma(at),
-                Before::Value => return Some((at, MORE)),
-                _ => return Some((at, COMMA_TOO_MANY)),
+            ',' => match previous {
+                PreviousToken::Value if depth > 0 => previous = PreviousToken::Comma(offset),
+                PreviousToken::Value => return Some((offset, TRAILING_DATA)),
+                _ => return Some((offset, EXTRA_COMMA)),
             },
-            ':' => before = Before::Opening,
+            ':' => previous = PreviousToken::Opening,
             '}' | ']' => {
-                if let Before::Comma(at) = before {
-                    return Some((at, COMMA_AT_END));
+                if let PreviousToken::Comma(offset) = previous {
+                    return Some((offset, TRAILING_COMMA));
                 }
-                (depth, before) = (depth.saturating_sub(1), Before::Value);
+                (depth, previous) = (depth.saturating_sub(1), PreviousToken::Value);
             }
             _ => {
-                end = match token(text, at, c) {
+                end = match scan_token(text, offset, c) {
                     Ok(end) => end,
-                    Err(odd) => return Some(odd),
+                    Err(error) => return Some(error),
                 };
-                if before == Before::Value {
-                    return Some((at, if depth == 0 { MORE } else { SEPARATOR }));
+                if previous == PreviousToken::Value {
+                    return Some((offset, if depth == 0 { TRAILING_DATA } else { MISSING_SEPARATOR }));
                 }
                 let opens = matches!(c, '{' | '[');
                 depth += usize::from(opens);
-                before = if opens {
-                    Before::Opening
+                previous = if opens {
+                    PreviousToken::Opening
                 } else {
-                    Before::Value
+                    PreviousToken::Value
                 };
             }
         }
-        at = end;
+        offset = end;
     }
     None
 }
 
 /// Scans the token that starts with `c` at `offset`, and returns the offset of its end.
-fn token(text: &str, at: usize, c: char) -> Result<usize, (usize, Cause)> {
-    let odd = |cause| Err((at, cause));
+fn scan_token(text: &str, offset: usize, c: char) -> Result<usize, (usize, Diagnosis)> {
+    let fail = |cause| Err((offset, cause));
     match c {
-        '{' | '[' => Ok(at + 1),
-        '"' => quoted(text, at + 1),
-        '\'' | '`' => odd(SINGLE_QUOTES),
+        '{' | '[' => Ok(offset + 1),
+        '"' => scan_string(text, offset + 1),
+        '\'' | '`' => fail(SINGLE_QUOTES),
         '“' | '”' | '„' | '‟' | '‘' | '’' | '‚' | '«' | '»' | '″' | '＂' => {
-            odd(CURLY_QUOTES)
+            fail(CURLY_QUOTES)
         }
-        '/' | '#' => odd(COMMENT),
+        '/' | '#' => fail(COMMENT),
         '0'..='9' | '-' | '+' | '.' | 'A'..='Z' | 'a'..='z' | '_' | '$' => {
-            let rest = text.get(at..).unwrap_or_default();
-            let more = |c: char| c.is_alphanumeric() || "+-._$".contains(c);
-            let word = rest.split(|c| !more(c)).next().unwrap_or_default();
-            let number = c.is_ascii_digit() || "+-.".contains(c);
-            match word {
-                "true" | "false" | "null" => Ok(at + word.len()),
+            let rest = text.get(offset..).unwrap_or_default();
+            let is_token_char = |c: char| c.is_alphanumeric() || "+-._$".contains(c);
+            let literal = rest.split(|c| !is_token_char(c)).next().unwrap_or_default();
+            let is_number = c.is_ascii_digit() || "+-.".contains(c);
+            match literal {
+                "true" | "false" | "null" => Ok(offset + literal.len()),
                 "NaN" | "Infinity" | "-Infinity" | "+Infinity" | "undefined" | "nan" => {
-                    odd(NO_VALUE)
+                    fail(NON_JSON_LITERAL)
                 }
-                "True" | "False" | "None" | "TRUE" | "FALSE" | "NULL" => odd(CAPITAL),
-                _ if !number => odd(NO_QUOTES),
-                _ if serde_json::from_str::<serde_json::Number>(word).is_err() => odd(NO_NUMBER),
-                _ => Ok(at + word.len()),
+                "True" | "False" | "None" | "TRUE" | "FALSE" | "NULL" => fail(PYTHON_LITERAL),
+                _ if !is_number => fail(UNQUOTED_STRING),
+                _ if serde_json::from_str::<serde_json::Number>(literal).is_err() => fail(INVALID_NUMBER),
+                _ => Ok(offset + literal.len()),
             }
         }
         _ if c.is_whitespace() || ('\u{200b}'..='\u{200f}').contains(&c) || c == '\u{feff}' => {
-            odd(INVISIBLE)
+            fail(INVISIBLE_CHARACTER)
         }
-        _ => odd(OTHER),
+        _ => fail(INVALID_JSON),
     }
 }
 
 /// Scans a string whose contents begin at `start`, and returns the offset after its closing quote.
-fn quoted(text: &str, from: usize) -> Result<usize, (usize, Cause)> {
-    let rest = text.get(from..).unwrap_or_default();
+fn scan_string(text: &str, start: usize) -> Result<usize, (usize, Diagnosis)> {
+    let rest = text.get(start..).unwrap_or_default();
     let mut escaped = false;
     for (n, c) in rest.char_indices() {
-        let at = from + n;
+        let offset = start + n;
         match c {
-            _ if c < ' ' => return Err((at, LINE_BREAK)),
-            _ if escaped && !"\"\\/bfnrtu".contains(c) => return Err((at - 1, BACKSLASH)),
-            '"' if !escaped => return Ok(at + 1),
+            _ if c < ' ' => return Err((offset, UNESCAPED_CONTROL_CHARACTER)),
+            _ if escaped && !"\"\\/bfnrtu".contains(c) => return Err((offset - 1, UNESCAPED_BACKSLASH)),
+            '"' if !escaped => return Ok(offset + 1),
             _ => escaped = c == '\\' && !escaped,
         }
     }
-    Err((text.len(), UNFINISHED))
+    Err((text.len(), UNEXPECTED_EOF))
 }
 
 #[cfg(test)]

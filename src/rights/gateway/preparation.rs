@@ -15,20 +15,20 @@ use serde_json::Value;
 use uuid::Uuid;
 
 use super::problem::{Fault, Problem, ProblemKind};
-use super::validate::{self, Sent};
+use super::validate::{self, SubmissionMode};
 
 /// A validated submission that is ready to be stored.
-pub struct Prepared {
-    pub filing: Submission,
-    pub clocks: RequestDeadlines,
+pub struct PreparedSubmission {
+    pub submission: Submission,
+    pub deadlines: RequestDeadlines,
     /// The form of `submission` that the ledger stores.
-    pub sealed: EncryptedSubmission,
+    pub encrypted: EncryptedSubmission,
 }
 
 /// Scopes an idempotency key to its client, because different clients may choose the same key. A
 /// key contains no NUL, so the result is unambiguous.
 #[must_use]
-pub fn idempotency_key(client: &str, key: &str) -> String {
+pub fn scoped_idempotency_key(client: &str, key: &str) -> String {
     format!("{client}\0{key}")
 }
 
@@ -36,35 +36,35 @@ pub fn idempotency_key(client: &str, key: &str) -> String {
 ///
 /// # Errors
 /// Returns all validation errors, or an internal error if no encryption key is available.
-pub fn prepare(
+pub fn prepare_submission(
     body: Value,
-    sent: Sent,
+    mode: SubmissionMode,
     key: Option<String>,
     workflow: &Workflow,
     keyring: &Keyring,
-) -> Result<Prepared, Problem> {
-    let mut filing = validate::check(body, sent, workflow, Timestamp::now(), Uuid::now_v7())
-        .map_err(Problem::of)?;
-    filing.idempotency_key = key;
-    let clocks = compute_deadlines(&filing.regimes, filing.kind, filing.received_at).map_err(|e| {
-        Problem::of(vec![Fault::new(
+) -> Result<PreparedSubmission, Problem> {
+    let mut submission = validate::validate_submission(body, mode, workflow, Timestamp::now(), Uuid::now_v7())
+        .map_err(Problem::from_faults)?;
+    submission.idempotency_key = key;
+    let deadlines = compute_deadlines(&submission.regimes, submission.kind, submission.received_at).map_err(|e| {
+        Problem::from_faults(vec![Fault::new(
             ProblemKind::UnknownRegime,
-            sent.pointer(),
+            mode.pointer(),
             e.to_string(),
         )])
     })?;
-    let sealed = keyring.encrypt_submission(&filing, clocks.acknowledge_by, clocks.answer_by).map_err(|e| {
+    let encrypted = keyring.encrypt_submission(&submission, deadlines.acknowledge_by, deadlines.answer_by).map_err(|e| {
         tracing::error!(error = %e, "failed to encrypt a submitted request");
-        Problem::passing(
+        Problem::retryable(
             ProblemKind::Internal,
             "the request was not submitted because the workflow's encryption key for today is not available. The Domicile operator \
              creates this key: retry, and check the operator's log if the error persists",
             Duration::from_secs(10),
         )
     })?;
-    Ok(Prepared {
-        filing,
-        clocks,
-        sealed,
+    Ok(PreparedSubmission {
+        submission,
+        deadlines,
+        encrypted,
     })
 }

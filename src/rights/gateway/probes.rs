@@ -17,35 +17,35 @@ use tokio::sync::watch;
 
 use super::answers::Tally;
 use super::metrics::Metrics;
-use super::serve::Phase;
+use super::serve::ServerPhase;
 use domicile_shared::telemetry;
 
 /// State shared by the probe handlers.
 #[derive(Clone)]
-pub struct View {
+pub struct ProbeState {
     /// The latest request counts, or `None` until the ledger has been reached.
-    pub counted: watch::Receiver<Option<Arc<Tally>>>,
+    pub counts: watch::Receiver<Option<Arc<Tally>>>,
     /// The shutdown phase of the API server.
-    pub phase: watch::Receiver<Phase>,
+    pub phase: watch::Receiver<ServerPhase>,
     pub metrics: Arc<Metrics>,
 }
 
-pub fn router(view: View) -> Router {
+pub fn router(state: ProbeState) -> Router {
     Router::new()
         .route("/livez", get(async || "alive\n"))
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
         .route("/counts", get(counts))
-        .with_state(view)
+        .with_state(state)
 }
 
-async fn readyz(State(view): State<View>) -> (StatusCode, &'static str) {
-    if *view.phase.borrow() != Phase::Serving {
+async fn readyz(State(state): State<ProbeState>) -> (StatusCode, &'static str) {
+    if *state.phase.borrow() != ServerPhase::Serving {
         (
             StatusCode::SERVICE_UNAVAILABLE,
             "the gateway is shutting down\n",
         )
-    } else if view.counted.borrow().is_some() {
+    } else if state.counts.borrow().is_some() {
         (StatusCode::OK, "ready\n")
     } else {
         (
@@ -57,10 +57,10 @@ async fn readyz(State(view): State<View>) -> (StatusCode, &'static str) {
 
 /// Returns the latest request counts. `kubectl domicile requests` calls this through the Kubernetes
 /// API server's proxy.
-async fn counts(State(view): State<View>) -> Response {
-    let counted = view.counted.borrow().clone();
-    match counted {
-        Some(tally) => axum::Json(&*tally).into_response(),
+async fn counts(State(state): State<ProbeState>) -> Response {
+    let latest = state.counts.borrow().clone();
+    match latest {
+        Some(snapshot) => axum::Json(&*snapshot).into_response(),
         None => (
             StatusCode::SERVICE_UNAVAILABLE,
             "not yet connected to the ledger\n",
@@ -69,8 +69,8 @@ async fn counts(State(view): State<View>) -> Response {
     }
 }
 
-async fn metrics(State(view): State<View>) -> Response {
-    telemetry::metrics_response(view.metrics.text())
+async fn metrics(State(state): State<ProbeState>) -> Response {
+    telemetry::metrics_response(state.metrics.render())
 }
 
 #[cfg(test)]
@@ -81,24 +81,24 @@ mod tests {
     use tower::ServiceExt as _;
 
     #[tokio::test]
-    async fn ready_from_the_first_sight_of_the_ledger_until_it_leaves() {
-        let (counted_tx, counted) = watch::channel(None);
-        let (phase_tx, phase) = watch::channel(Phase::Serving);
-        let view = View {
-            counted,
+    async fn ready_from_first_ledger_contact_until_shutdown() {
+        let (counts_tx, counts) = watch::channel(None);
+        let (phase_tx, phase) = watch::channel(ServerPhase::Serving);
+        let state = ProbeState {
+            counts,
             phase,
             metrics: Arc::default(),
         };
-        let ask = async |path: &str| {
+        let fetch = async |path: &str| {
             let request = Request::get(path).body(Body::empty()).unwrap();
-            let response = router(view.clone()).oneshot(request).await.unwrap();
+            let response = router(state.clone()).oneshot(request).await.unwrap();
             let status = response.status().as_u16();
             let body = to_bytes(response.into_body(), 1 << 20).await.unwrap();
             (status, String::from_utf8(body.to_vec()).unwrap())
         };
-        assert_eq!(ask("/readyz").await.0, 503);
-        assert_eq!(ask("/counts").await.0, 503);
-        counted_tx.send_replace(Some(Arc::new(Tally {
+        assert_eq!(fetch("/readyz").await.0, 503);
+        assert_eq!(fetch("/counts").await.0, 503);
+        counts_tx.send_replace(Some(Arc::new(Tally {
             at: jiff::Timestamp::UNIX_EPOCH,
             open: 3,
             nearest_deadline: None,
@@ -109,13 +109,13 @@ mod tests {
             held: 0,
             findings: Vec::new(),
         })));
-        assert_eq!(ask("/readyz").await.0, 200);
-        let (status, text) = ask("/counts").await;
+        assert_eq!(fetch("/readyz").await.0, 200);
+        let (status, text) = fetch("/counts").await;
         assert_eq!(status, 200);
         assert_eq!(serde_json::from_str::<Tally>(&text).unwrap().open, 3);
-        phase_tx.send_replace(Phase::Leaving);
-        assert_eq!(ask("/readyz").await.0, 503);
-        assert_eq!(ask("/livez").await.0, 200);
-        assert!(ask("/metrics").await.1.ends_with("# EOF\n"));
+        phase_tx.send_replace(ServerPhase::Draining);
+        assert_eq!(fetch("/readyz").await.0, 503);
+        assert_eq!(fetch("/livez").await.0, 200);
+        assert!(fetch("/metrics").await.1.ends_with("# EOF\n"));
     }
 }

@@ -14,11 +14,11 @@ use utoipa::ToSchema;
 
 /// Prefix of every problem's `type` URI. The URI is only an identifier and does not have to
 /// resolve.
-pub const TYPES: &str = "https://domicile.dev/problems/";
+pub const TYPE_URI_PREFIX: &str = "https://domicile.dev/problems/";
 
 pub const MEDIA_TYPE: &str = "application/problem+json";
 
-macro_rules! kinds {
+macro_rules! problem_kinds {
     ($($(#[$doc:meta])* $name:ident => $status:literal, $slug:literal, $title:literal;)*) => {
         /// The type of a problem, which determines its URI, HTTP status and title.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -48,7 +48,7 @@ macro_rules! kinds {
     };
 }
 
-kinds! {
+problem_kinds! {
     MalformedJson => 400, "malformed-json", "The request body is not valid JSON";
     /// A header, a query parameter or the path is malformed.
     MalformedRequest => 400, "malformed-request", "A header or parameter is malformed";
@@ -59,7 +59,7 @@ kinds! {
     UnknownTarget => 404, "unknown-target", "Target not found";
     UnknownPath => 404, "unknown-path", "Path not found";
     MethodNotAllowed => 405, "method-not-allowed", "Method not allowed";
-    TooSlow => 408, "too-slow", "Timed out reading the request";
+    BodyTimeout => 408, "too-slow", "Timed out reading the request";
     KeyReused => 409, "idempotency-key-reused", "The idempotency key was already used for a different request";
     WrongState => 409, "wrong-state", "The privacy request's state does not allow this action";
     TargetInUse => 409, "target-in-use", "The target is still in the workflow";
@@ -82,7 +82,7 @@ kinds! {
     ApprovalForbidden => 422, "approval-forbidden", "Approval cannot be required for this request";
     InvalidTime => 422, "invalid-time", "Invalid timestamp";
     /// The applicable laws do not permit the extension.
-    NoExtension => 422, "no-extension", "The deadline cannot be extended";
+    ExtensionNotAllowed => 422, "no-extension", "The deadline cannot be extended";
     /// A concurrency or memory limit of the gateway was reached.
     Overloaded => 429, "overloaded", "The gateway is overloaded";
     RateLimited => 429, "rate-limited", "Rate limit exceeded";
@@ -99,7 +99,7 @@ kinds! {
 #[schema(as = Fault)]
 pub struct Fault {
     /// A stable URI that identifies the error type.
-    #[serde(rename = "type", serialize_with = "as_uri")]
+    #[serde(rename = "type", serialize_with = "serialize_type_uri")]
     #[schema(value_type = String, example = "https://domicile.dev/problems/unknown-regime")]
     pub kind: ProblemKind,
     /// The location of the error in the body, as an RFC 6901 JSON pointer. An empty string refers to the whole body.
@@ -109,8 +109,8 @@ pub struct Fault {
     pub detail: String,
 }
 
-fn as_uri<S: serde::Serializer>(kind: &ProblemKind, s: S) -> Result<S::Ok, S::Error> {
-    s.collect_str(&format_args!("{TYPES}{}", kind.slug()))
+fn serialize_type_uri<S: serde::Serializer>(kind: &ProblemKind, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(&format_args!("{TYPE_URI_PREFIX}{}", kind.slug()))
 }
 
 impl Fault {
@@ -146,7 +146,7 @@ impl Problem {
     }
 
     /// Creates a transient problem that the client should retry after `retry_after`.
-    pub fn passing(kind: ProblemKind, detail: impl Into<String>, retry_after: Duration) -> Self {
+    pub fn retryable(kind: ProblemKind, detail: impl Into<String>, retry_after: Duration) -> Self {
         Self {
             retry_after: Some(retry_after),
             ..Self::new(kind, detail)
@@ -156,16 +156,16 @@ impl Problem {
     /// Creates a problem from validation errors. It has their kind if they all share one, and
     /// [`ProblemKind::Invalid`] otherwise.
     #[must_use]
-    pub fn of(faults: Vec<Fault>) -> Self {
+    pub fn from_faults(faults: Vec<Fault>) -> Self {
         let kind = match faults.split_first() {
             Some((first, rest)) if rest.iter().all(|f| f.kind == first.kind) => first.kind,
             _ => ProblemKind::Invalid,
         };
         let detail = match faults.as_slice() {
-            [one] => one.detail.clone(),
-            all => format!(
+            [single] => single.detail.clone(),
+            several => format!(
                 "the request body has {} validation errors; see the errors field",
-                all.len()
+                several.len()
             ),
         };
         Self {
@@ -178,9 +178,9 @@ impl Problem {
 
     /// Converts the problem to its wire format.
     #[must_use]
-    pub fn document(&self) -> Document {
+    pub fn to_document(&self) -> Document {
         Document {
-            kind: format!("{TYPES}{}", self.kind.slug()),
+            kind: format!("{TYPE_URI_PREFIX}{}", self.kind.slug()),
             title: self.kind.title().to_owned(),
             status: self.kind.status(),
             detail: self.detail.clone(),
@@ -214,7 +214,7 @@ impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let status =
             StatusCode::from_u16(self.kind.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        let body = serde_json::to_vec(&self.document()).unwrap_or_default();
+        let body = serde_json::to_vec(&self.to_document()).unwrap_or_default();
         let mut response = (status, [(header::CONTENT_TYPE, MEDIA_TYPE)], body).into_response();
         let headers = response.headers_mut();
         if let Some(after) = self.retry_after {
@@ -255,31 +255,31 @@ mod tests {
     }
 
     #[test]
-    fn one_kind_of_fault_gives_the_problem_its_type() {
+    fn problem_kind_is_the_common_kind_of_its_faults() {
         let fault = |kind| Fault::new(kind, "/x", "wrong");
-        let of =
-            |kinds: &[ProblemKind]| Problem::of(kinds.iter().copied().map(fault).collect()).kind;
+        let kind_for =
+            |kinds: &[ProblemKind]| Problem::from_faults(kinds.iter().copied().map(fault).collect()).kind;
         assert_eq!(
-            of(&[ProblemKind::UnknownRegime]),
+            kind_for(&[ProblemKind::UnknownRegime]),
             ProblemKind::UnknownRegime
         );
         assert_eq!(
-            of(&[ProblemKind::WrongType, ProblemKind::WrongType]),
+            kind_for(&[ProblemKind::WrongType, ProblemKind::WrongType]),
             ProblemKind::WrongType
         );
         assert_eq!(
-            of(&[ProblemKind::WrongType, ProblemKind::UnknownRegime]),
+            kind_for(&[ProblemKind::WrongType, ProblemKind::UnknownRegime]),
             ProblemKind::Invalid
         );
     }
 
     #[test]
-    fn when_to_come_back_is_never_at_once() {
-        let after = |d| {
-            let problem = Problem::passing(ProblemKind::Overloaded, "busy", d);
+    fn retry_after_rounds_up_and_is_never_zero() {
+        let retry_after = |d| {
+            let problem = Problem::retryable(ProblemKind::Overloaded, "busy", d);
             problem.into_response().headers()[header::RETRY_AFTER].clone()
         };
-        assert_eq!(after(Duration::ZERO), "1");
-        assert_eq!(after(Duration::from_millis(1500)), "2");
+        assert_eq!(retry_after(Duration::ZERO), "1");
+        assert_eq!(retry_after(Duration::from_millis(1500)), "2");
     }
 }

@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use futures::stream;
 use tracing::warn;
 
-use super::delivery::Delivery;
+use super::delivery::DeliveryTracker;
 use domicile_rules::record::file::{ExportHeader, ExportTrailer, ExportEntry, to_json_line};
 
 /// Fetches the next page of entries after the given sequence number. An empty page marks the end of
@@ -23,26 +23,26 @@ pub type FetchEntries<E> =
 
 /// Returns a response that streams the workflow's audit log. Fails if the first page cannot be
 /// fetched.
-pub async fn send<E: Send + 'static>(
+pub async fn stream_audit_log<E: Send + 'static>(
     namespace: &str,
     workflow: &str,
     fetch: FetchEntries<E>,
 ) -> Result<Response, E> {
     let entries = fetch(0).await?;
-    let (delivery, _) = Delivery::new();
-    let rest = Rest {
-        begin: Some(ExportHeader::new(namespace, workflow)),
+    let (delivery, _) = DeliveryTracker::new();
+    let state = StreamState {
+        header: Some(ExportHeader::new(namespace, workflow)),
         entries: Some(entries),
-        end: ExportTrailer::default(),
+        trailer: ExportTrailer::default(),
         fetch,
         delivery: delivery.clone(),
     };
-    let name = format!("attachment; filename=\"{workflow}-record.jsonl\"");
+    let disposition = format!("attachment; filename=\"{workflow}-record.jsonl\"");
     let headers = [
         (header::CONTENT_TYPE, "application/jsonl".to_owned()),
-        (header::CONTENT_DISPOSITION, name),
+        (header::CONTENT_DISPOSITION, disposition),
     ];
-    let body = Body::from_stream(stream::try_unfold(rest, Rest::next));
+    let body = Body::from_stream(stream::try_unfold(state, StreamState::next_chunk));
     let mut response = (headers, body).into_response();
     // The tracker exempts the download from the connection's age limit as long as it makes
     // progress.
@@ -51,35 +51,35 @@ pub async fn send<E: Send + 'static>(
 }
 
 /// The state of the body stream.
-struct Rest<E> {
-    begin: Option<ExportHeader>,
+struct StreamState<E> {
+    header: Option<ExportHeader>,
     /// The page to send next. If it is empty, the trailer is next. `None` once the trailer has been
     /// sent.
     entries: Option<Vec<ExportEntry>>,
-    end: ExportTrailer,
+    trailer: ExportTrailer,
     fetch: FetchEntries<E>,
-    delivery: Delivery,
+    delivery: DeliveryTracker,
 }
 
-impl<E: Send + 'static> Rest<E> {
-    async fn next(mut self) -> io::Result<Option<(String, Self)>> {
-        self.delivery.moves();
-        if let Some(begin) = self.begin.take() {
-            return Ok(Some((to_json_line(&begin)?, self)));
+impl<E: Send + 'static> StreamState<E> {
+    async fn next_chunk(mut self) -> io::Result<Option<(String, Self)>> {
+        self.delivery.record_progress();
+        if let Some(header) = self.header.take() {
+            return Ok(Some((to_json_line(&header)?, self)));
         }
         let Some(entries) = self.entries.take() else {
             return Ok(None);
         };
         if entries.is_empty() {
-            return Ok(Some((to_json_line(&self.end)?, self)));
+            return Ok(Some((to_json_line(&self.trailer)?, self)));
         }
         let mut lines = String::new();
         for entry in &entries {
-            self.end.add_entry(entry);
+            self.trailer.add_entry(entry);
             lines += &to_json_line(entry)?;
         }
-        let fetched = (self.fetch)(self.end.entries).await;
-        self.entries = Some(fetched.map_err(|_| {
+        let next_page = (self.fetch)(self.trailer.entries).await;
+        self.entries = Some(next_page.map_err(|_| {
             warn!("aborting the audit log download: failed to read from the ledger");
             io::Error::other("the audit log download was aborted")
         })?);

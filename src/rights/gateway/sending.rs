@@ -16,41 +16,41 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tracing::Span;
 use zeroize::Zeroizing;
 
-use super::archive::{ArchivePieces, Contents, write};
-use super::delivery::Delivery;
+use super::archive::{ChunkSource, ArchiveContents, write_archive};
+use super::delivery::DeliveryTracker;
 use domicile_ledger::sealing::ChunkKey;
 
 /// Output is buffered until it reaches this size.
-const CHUNK: usize = 64 << 10;
+const SEND_BUFFER_BYTES: usize = 64 << 10;
 
 /// Fetches a page of encrypted chunks and their numbers, given a queue and the number of the first
 /// chunk.
-pub type FetchPieces =
+pub type FetchChunks =
     Box<dyn Fn(i32, i32) -> BoxFuture<'static, Result<Vec<(i32, Vec<u8>)>, String>> + Send>;
 
 /// Returns a response that streams the archive, and a receiver that completes successfully once
 /// delivery is confirmed. `permit` is held until the archive has been written.
 #[must_use]
-pub fn send(
-    contents: Contents,
+pub fn stream_archive(
+    contents: ArchiveContents,
     key: ChunkKey,
-    fetch: FetchPieces,
-    place: OwnedSemaphorePermit,
+    fetch: FetchChunks,
+    permit: OwnedSemaphorePermit,
 ) -> (Response, oneshot::Receiver<()>) {
-    let name = format!("attachment; filename=\"{}.zip\"", contents.request);
-    let mut pieces = FromLedger {
+    let disposition = format!("attachment; filename=\"{}.zip\"", contents.request);
+    let mut chunks = LedgerChunkSource {
         fetch,
         runtime: Handle::current(),
         key,
-        ahead: VecDeque::new(),
+        prefetched: VecDeque::new(),
     };
-    let (out, body) = mpsc::channel(2);
+    let (out, body_rx) = mpsc::channel(2);
     // Use a blocking thread, because the writer compresses data and blocks on a slow client.
     let span = Span::current();
     tokio::task::spawn_blocking(move || {
-        let (_place, _span) = (place, span.entered());
-        let written = write(ToClient::new(out), &contents, &mut pieces);
-        match written.and_then(ToClient::end) {
+        let (_permit, _span) = (permit, span.entered());
+        let result = write_archive(BodyWriter::new(out), &contents, &mut chunks);
+        match result.and_then(BodyWriter::finish) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
                 tracing::info!("export archive download was interrupted; the client can retry it");
@@ -58,20 +58,20 @@ pub fn send(
             Err(error) => tracing::warn!(%error, "failed to send the export archive"),
         }
     });
-    let (delivery, arrived) = Delivery::new();
+    let (delivery, delivered) = DeliveryTracker::new();
     let headers = [
         (header::CONTENT_TYPE, "application/zip".to_owned()),
-        (header::CONTENT_DISPOSITION, name),
+        (header::CONTENT_DISPOSITION, disposition),
         // Delivery is confirmed by the way in which the client closes the connection.
         (header::CONNECTION, "close".to_owned()),
     ];
-    let mut response = (headers, body_of(body, delivery.clone())).into_response();
+    let mut response = (headers, body_from_channel(body_rx, delivery.clone())).into_response();
     response.extensions_mut().insert(delivery);
-    (response, arrived)
+    (response, delivered)
 }
 
 /// A message from the archive writer to the response body.
-enum Sent {
+enum BodyMessage {
     Bytes(Bytes),
     /// The archive is complete.
     End,
@@ -79,84 +79,84 @@ enum Sent {
 
 /// Builds a body that fails if the channel closes before `End`, so that the client detects the
 /// truncation.
-fn body_of(sent: mpsc::Receiver<Sent>, delivery: Delivery) -> Body {
-    let next = async |(mut sent, delivery): (mpsc::Receiver<Sent>, Delivery)| {
-        delivery.moves();
-        match sent.recv().await {
-            Some(Sent::Bytes(bytes)) => Ok(Some((bytes, (sent, delivery)))),
-            Some(Sent::End) => {
-                delivery.written();
+fn body_from_channel(messages: mpsc::Receiver<BodyMessage>, delivery: DeliveryTracker) -> Body {
+    let next = async |(mut messages, delivery): (mpsc::Receiver<BodyMessage>, DeliveryTracker)| {
+        delivery.record_progress();
+        match messages.recv().await {
+            Some(BodyMessage::Bytes(bytes)) => Ok(Some((bytes, (messages, delivery)))),
+            Some(BodyMessage::End) => {
+                delivery.mark_written();
                 Ok(None)
             }
             None => Err(io::Error::other("the export archive download was aborted")),
         }
     };
-    Body::from_stream(stream::try_unfold((sent, delivery), next))
+    Body::from_stream(stream::try_unfold((messages, delivery), next))
 }
 
 /// A blocking writer that sends its output to the response body.
-struct ToClient {
-    out: mpsc::Sender<Sent>,
-    chunk: Vec<u8>,
+struct BodyWriter {
+    out: mpsc::Sender<BodyMessage>,
+    buffer: Vec<u8>,
 }
 
-impl ToClient {
-    fn new(out: mpsc::Sender<Sent>) -> Self {
-        let chunk = Vec::with_capacity(CHUNK);
-        Self { out, chunk }
+impl BodyWriter {
+    fn new(out: mpsc::Sender<BodyMessage>) -> Self {
+        let buffer = Vec::with_capacity(SEND_BUFFER_BYTES);
+        Self { out, buffer }
     }
 
-    fn send(&mut self, what: Sent) -> io::Result<()> {
-        let sent = self.out.blocking_send(what);
-        sent.map_err(|_| io::ErrorKind::BrokenPipe.into())
+    fn send(&mut self, message: BodyMessage) -> io::Result<()> {
+        let result = self.out.blocking_send(message);
+        result.map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 
-    fn end(mut self) -> io::Result<()> {
+    fn finish(mut self) -> io::Result<()> {
         self.flush()?;
-        self.send(Sent::End)
+        self.send(BodyMessage::End)
     }
 }
 
-impl Write for ToClient {
+impl Write for BodyWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.chunk.extend_from_slice(bytes);
-        if self.chunk.len() >= CHUNK {
+        self.buffer.extend_from_slice(bytes);
+        if self.buffer.len() >= SEND_BUFFER_BYTES {
             self.flush()?;
         }
         Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        if self.chunk.is_empty() {
+        if self.buffer.is_empty() {
             return Ok(());
         }
-        let chunk = std::mem::replace(&mut self.chunk, Vec::with_capacity(CHUNK));
-        self.send(Sent::Bytes(chunk.into()))
+        let chunk = std::mem::replace(&mut self.buffer, Vec::with_capacity(SEND_BUFFER_BYTES));
+        self.send(BodyMessage::Bytes(chunk.into()))
     }
 }
 
 /// Reads chunks from the ledger a page at a time, and decrypts them.
-struct FromLedger {
-    fetch: FetchPieces,
+struct LedgerChunkSource {
+    fetch: FetchChunks,
     runtime: Handle,
     key: ChunkKey,
     /// Chunks that have been fetched but not yet read.
-    ahead: VecDeque<(i32, Vec<u8>)>,
+    prefetched: VecDeque<(i32, Vec<u8>)>,
 }
 
-impl ArchivePieces for FromLedger {
-    fn piece(&mut self, lane: i32, number: i32) -> io::Result<Zeroizing<Vec<u8>>> {
+impl ChunkSource for LedgerChunkSource {
+    fn read_chunk(&mut self, queue: i32, number: i32) -> io::Result<Zeroizing<Vec<u8>>> {
         // Every part numbers its chunks from 0, so a prefetched chunk with that number may belong
         // to another part.
-        if number == 0 || self.ahead.front().is_none_or(|(next, _)| *next != number) {
-            let fetched = self.runtime.block_on((self.fetch)(lane, number));
-            self.ahead = fetched.map_err(io::Error::other)?.into();
+        if number == 0 || self.prefetched.front().is_none_or(|(next, _)| *next != number) {
+            let fetched = self.runtime.block_on((self.fetch)(queue, number));
+            self.prefetched = fetched.map_err(io::Error::other)?.into();
         }
-        let next = self.ahead.pop_front();
-        let (_, sealed) = next
+        let next = self.prefetched.pop_front();
+        let (_, ciphertext) = next
             .filter(|(next, _)| *next == number)
             .ok_or_else(|| io::Error::other("the export was deleted during the download"))?;
-        let opened = self.key.decrypt(lane, number, &sealed);
-        opened.map_err(|why| io::Error::other(why.to_string()))
+        let plaintext = self.key.decrypt(queue, number, &ciphertext);
+        plaintext.map_err(|error| io::Error::other(error.to_string()))
     }
 }

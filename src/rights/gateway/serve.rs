@@ -33,73 +33,73 @@ use tokio_rustls::TlsAcceptor;
 use tracing::{debug, warn};
 
 use super::auth::{Peer, PeerCertificate};
-use super::delivery::{Delivery, Wire};
+use super::delivery::{DeliveryTracker, ClientStream};
 use super::metrics::Metrics;
 
-const HANDSHAKE: Duration = Duration::from_secs(5);
+const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout from the handshake or the previous response until the next request's headers are
 /// complete.
-const HEADERS: Duration = Duration::from_secs(20);
-const HEADER_BYTES: usize = 32 << 10;
-const HEADER_COUNT: usize = 64;
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(20);
+const MAX_HEADER_BYTES: usize = 32 << 10;
+const MAX_HEADERS: usize = 64;
 /// A connection is closed as stalled this long after it reached its maximum age, or after its
 /// download last made progress.
-const STUCK: Duration = Duration::from_secs(60);
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the server keeps reading after the last response. Closing immediately would make the
 /// kernel reset the connection if the client is still sending, and the client would lose the error
 /// response.
-const LINGER: Duration = Duration::from_millis(500);
-const LINGER_BYTES: usize = 256 << 10;
+const LINGER_TIMEOUT: Duration = Duration::from_millis(500);
+const MAX_LINGER_BYTES: usize = 256 << 10;
 
 /// The shutdown phase of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Phase {
+pub enum ServerPhase {
     /// Serves requests normally.
     Serving,
     /// Still serves requests, but closes each connection after its next response, so that clients
     /// move to other replicas.
-    Leaving,
+    Draining,
     /// Accepts no new connections, and closes idle ones.
     Closing,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Bounds {
-    pub connections: usize,
+pub struct ConnectionLimits {
+    pub max_connections: usize,
     /// The age after which a connection is closed with its next response.
-    pub age: Duration,
+    pub max_age: Duration,
 }
 
 /// An HTTP or HTTPS server on one listener.
-pub struct Server {
+pub struct HttpServer {
     pub listener: TcpListener,
     /// The current TLS configuration, or `None` for plain HTTP (used for probes).
     pub tls: Option<watch::Receiver<Arc<ServerConfig>>>,
     pub app: Router,
-    pub bounds: Bounds,
-    pub phase: watch::Receiver<Phase>,
+    pub limits: ConnectionLimits,
+    pub phase: watch::Receiver<ServerPhase>,
     /// Where open connections are counted. `None` for the probe server.
     pub metrics: Option<Arc<Metrics>>,
 }
 
-impl Server {
+impl HttpServer {
     /// Serves until [`ServerPhase::Closing`], and then waits for the open connections to end.
     pub async fn run(self) {
         let Self {
             listener,
             tls,
             app,
-            bounds,
+            limits,
             mut phase,
             metrics,
         } = self;
-        let room = Arc::new(Semaphore::new(bounds.connections));
+        let connection_permits = Arc::new(Semaphore::new(limits.max_connections));
         let mut tasks = JoinSet::new();
         loop {
             // At the connection limit, stop accepting. The kernel queues new connections in the
             // listen backlog, and then refuses them.
             let next = async {
-                let permit = room.clone().acquire_owned().await.ok()?;
+                let permit = connection_permits.clone().acquire_owned().await.ok()?;
                 Some((permit, listener.accept().await))
             };
             let (permit, accepted) = tokio::select! {
@@ -107,11 +107,11 @@ impl Server {
                     Some(next) => next,
                     None => break,
                 },
-                _ = phase.wait_for(|p| *p == Phase::Closing) => break,
+                _ = phase.wait_for(|p| *p == ServerPhase::Closing) => break,
                 // Reap finished tasks, so that the set holds only open connections.
                 Some(_) = tasks.join_next() => continue,
             };
-            let (stream, from) = match accepted {
+            let (stream, remote_addr) = match accepted {
                 Ok(accepted) => accepted,
                 Err(e) => {
                     // This usually means that file descriptors are exhausted, so an immediate retry
@@ -121,18 +121,18 @@ impl Server {
                     continue;
                 }
             };
-            let one = One {
+            let handler = ConnectionHandler {
                 app: app.clone(),
-                age: bounds.age,
+                max_age: limits.max_age,
                 phase: phase.clone(),
             };
             let acceptor = tls
                 .as_ref()
                 .map(|tls| TlsAcceptor::from(tls.borrow().clone()));
-            let up = metrics.as_ref().map(|m| m.connection());
+            let gauge_guard = metrics.as_ref().map(|m| m.track_connection());
             tasks.spawn(async move {
-                let _held = (permit, up);
-                one.serve(stream, from, acceptor).await;
+                let _guards = (permit, gauge_guard);
+                handler.serve(stream, remote_addr, acceptor).await;
             });
         }
         // Close the listener first, so that new clients fail fast instead of waiting in the
@@ -143,52 +143,52 @@ impl Server {
 }
 
 /// Serves a single connection.
-struct One {
+struct ConnectionHandler {
     app: Router,
-    age: Duration,
-    phase: watch::Receiver<Phase>,
+    max_age: Duration,
+    phase: watch::Receiver<ServerPhase>,
 }
 
-impl One {
-    async fn serve(self, stream: TcpStream, from: SocketAddr, acceptor: Option<TlsAcceptor>) {
+impl ConnectionHandler {
+    async fn serve(self, stream: TcpStream, remote_addr: SocketAddr, acceptor: Option<TlsAcceptor>) {
         // Responses are small and the client waits for each one, so disable Nagle's algorithm.
         let _ = stream.set_nodelay(true);
         let mut peer = Peer {
-            address: from.ip(),
+            address: remote_addr.ip(),
             certificate: PeerCertificate::None,
         };
         let Some(acceptor) = acceptor else {
-            return self.speak(stream, peer).await;
+            return self.serve_http(stream, peer).await;
         };
-        match timeout(HANDSHAKE, acceptor.accept(stream)).await {
+        match timeout(TLS_HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
             Ok(Ok(stream)) => {
                 if let Some([leaf, ..]) = stream.get_ref().1.peer_certificates() {
-                    peer.certificate = PeerCertificate::of(leaf);
+                    peer.certificate = PeerCertificate::from_der(leaf);
                 }
-                self.speak(stream, peer).await;
+                self.serve_http(stream, peer).await;
             }
             Ok(Err(e)) => debug!(error = %e, "TLS handshake failed"),
             Err(_) => debug!("TLS handshake timed out"),
         }
     }
 
-    async fn speak(self, stream: impl Wire, peer: Peer) {
+    async fn serve_http(self, stream: impl ClientStream, peer: Peer) {
         // Jitter keeps connections that opened together from closing together.
         let jitter = rand::rng().random_range(0.75..1.25);
-        let last_after = Instant::now() + self.age.mul_f64(jitter);
+        let close_after = Instant::now() + self.max_age.mul_f64(jitter);
         let (app, phase) = (TowerToHyperService::new(self.app), self.phase.clone());
         // The tracker of the most recent streamed response, if any.
-        let last: Arc<Mutex<Option<Delivery>>> = Arc::default();
-        let begun = last.clone();
-        let answer = move |mut request: Request<Incoming>| {
+        let last_delivery: Arc<Mutex<Option<DeliveryTracker>>> = Arc::default();
+        let delivery_slot = last_delivery.clone();
+        let handle = move |mut request: Request<Incoming>| {
             request.extensions_mut().insert(peer.clone());
-            let (answer, phase, begun) = (app.call(request), phase.clone(), begun.clone());
+            let (handle, phase, delivery_slot) = (app.call(request), phase.clone(), delivery_slot.clone());
             async move {
-                let Ok(mut response) = answer.await;
+                let Ok(mut response) = handle.await;
                 if let Some(delivery) = response.extensions_mut().remove() {
-                    *begun.lock().unwrap_or_else(PoisonError::into_inner) = Some(delivery);
+                    *delivery_slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(delivery);
                 }
-                if Instant::now() >= last_after || *phase.borrow() != Phase::Serving {
+                if Instant::now() >= close_after || *phase.borrow() != ServerPhase::Serving {
                     let close = HeaderValue::from_static("close");
                     response.headers_mut().insert(header::CONNECTION, close);
                 }
@@ -198,46 +198,46 @@ impl One {
         };
         let mut connection = hyper::server::conn::http1::Builder::new()
             .timer(TokioTimer::new())
-            .header_read_timeout(HEADERS)
-            .max_headers(HEADER_COUNT)
-            .max_buf_size(HEADER_BYTES)
-            .serve_connection(TokioIo::new(stream), hyper::service::service_fn(answer));
+            .header_read_timeout(HEADER_READ_TIMEOUT)
+            .max_headers(MAX_HEADERS)
+            .max_buf_size(MAX_HEADER_BYTES)
+            .serve_connection(TokioIo::new(stream), hyper::service::service_fn(handle));
         let mut phase = self.phase;
         let mut closing = false;
-        let end = tokio::time::sleep_until(last_after + STUCK);
-        tokio::pin!(end);
-        let last = || last.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let ended = loop {
+        let stall_timer = tokio::time::sleep_until(close_after + STALL_TIMEOUT);
+        tokio::pin!(stall_timer);
+        let last_delivery = || last_delivery.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let result = loop {
             tokio::select! {
-                ended = poll_fn(|cx| connection.poll_without_shutdown(cx)) => break ended,
-                _ = phase.wait_for(|p| *p == Phase::Closing), if !closing => {
+                result = poll_fn(|cx| connection.poll_without_shutdown(cx)) => break result,
+                _ = phase.wait_for(|p| *p == ServerPhase::Closing), if !closing => {
                     closing = true;
                     // Requests in progress still complete.
                     std::pin::Pin::new(&mut connection).graceful_shutdown();
                 }
-                () = &mut end => {
+                () = &mut stall_timer => {
                     // A large download may continue as long as it makes progress.
-                    let until = last().map(|delivery| delivery.moved() + STUCK);
-                    match until.filter(|until| *until > Instant::now()) {
-                        Some(until) => end.as_mut().reset(until),
+                    let deadline = last_delivery().map(|delivery| delivery.last_progress() + STALL_TIMEOUT);
+                    match deadline.filter(|deadline| *deadline > Instant::now()) {
+                        Some(deadline) => stall_timer.as_mut().reset(deadline),
                         None => return debug!("closing a stalled client connection"),
                     }
                 }
             }
         };
-        if let Err(e) = &ended {
-            debug!(reason = kind_of(e), "client connection failed");
+        if let Err(e) = &result {
+            debug!(reason = redact_error(e), "client connection failed");
         }
         let mut stream = connection.into_parts().io.into_inner();
-        if let (Ok(()), Some(delivery)) = (ended, last()) {
-            delivery.look(&mut stream).await;
+        if let (Ok(()), Some(delivery)) = (result, last_delivery()) {
+            delivery.confirm(&mut stream).await;
         }
-        linger(stream).await;
+        lingering_close(stream).await;
     }
 }
 
 /// Returns a static description of the error. The original message could quote a header.
-fn kind_of(e: &hyper::Error) -> &'static str {
+fn redact_error(e: &hyper::Error) -> &'static str {
     if e.is_timeout() {
         "timed out reading the request headers"
     } else if e.is_parse() {
@@ -251,13 +251,13 @@ fn kind_of(e: &hyper::Error) -> &'static str {
 
 /// Shuts down the write side, and briefly discards further input so that the client can read the
 /// last response.
-async fn linger(mut stream: impl Wire) {
-    let farewell = async {
+async fn lingering_close(mut stream: impl ClientStream) {
+    let drain = async {
         stream.shutdown().await?;
-        let mut room = vec![0; 16 << 10];
+        let mut buffer = vec![0; 16 << 10];
         let mut read = 0;
-        while read < LINGER_BYTES {
-            match stream.read(&mut room).await? {
+        while read < MAX_LINGER_BYTES {
+            match stream.read(&mut buffer).await? {
                 0 => break,
                 n => read += n,
             }
@@ -265,5 +265,5 @@ async fn linger(mut stream: impl Wire) {
         Ok::<(), std::io::Error>(())
     };
     // A client that keeps sending is disconnected.
-    let _ = timeout(LINGER, farewell).await;
+    let _ = timeout(LINGER_TIMEOUT, drain).await;
 }

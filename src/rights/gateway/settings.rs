@@ -15,39 +15,39 @@ use futures::future::BoxFuture;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use super::group_commit::FilingLedger;
+use super::group_commit::SubmissionStore;
 use domicile_api::names::rights::{Role, role};
 use domicile_ledger::sealing::Keyring;
 use domicile_ledger::workflow_file::{self, Target, Workflow};
 use domicile_ledger::{SubmitResult, Ledger, LedgerError, EncryptedSubmission, WorkNotifier};
 use domicile_shared::postgres::StoreDatabase;
 
-const LOOK: Duration = Duration::from_secs(5);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The file locations and the pool size from which the settings are loaded.
 #[derive(Clone, Debug)]
-pub struct Places {
+pub struct SettingsSources {
     /// Path to `workflow.json`.
     pub config: PathBuf,
     /// Directory with the client certificate that authenticates the gateway to the ledger.
-    pub tls: PathBuf,
+    pub tls_dir: PathBuf,
     /// Directory with the workflow's encryption keys.
-    pub keys: PathBuf,
-    pub connections: usize,
+    pub keys_dir: PathBuf,
+    pub max_ledger_connections: usize,
 }
 
 /// A ledger client, and the notifier that wakes the ledger's workers.
 #[derive(Clone)]
-struct Reach {
+struct LedgerHandle {
     ledger: Ledger,
-    waker: Arc<WorkNotifier>,
+    notifier: Arc<WorkNotifier>,
 }
 
 /// A cloneable handle to the gateway's current settings.
 #[derive(Clone)]
 pub struct GatewaySettings {
     workflow: watch::Receiver<Arc<Workflow>>,
-    reach: watch::Receiver<Reach>,
+    ledger_handle: watch::Receiver<LedgerHandle>,
     keyring: Arc<Keyring>,
 }
 
@@ -60,34 +60,34 @@ impl std::fmt::Debug for GatewaySettings {
 impl GatewaySettings {
     /// Loads the settings, and keeps reloading them until all clones are dropped. Fails if the
     /// initial load fails.
-    pub fn follow(places: Places) -> anyhow::Result<Self> {
-        let first = workflow_file::read(&places.config)?;
-        check(&first)?;
-        let keyring = Keyring::load(&places.keys).with_context(|| {
+    pub fn load_and_watch(sources: SettingsSources) -> anyhow::Result<Self> {
+        let initial = workflow_file::read(&sources.config)?;
+        validate_workflow(&initial)?;
+        let keyring = Keyring::load(&sources.keys_dir).with_context(|| {
             format!(
                 "failed to load the encryption keys from {}",
-                places.keys.display()
+                sources.keys_dir.display()
             )
         })?;
-        let reach = reach(&places, &first)?;
-        let (workflow_tx, workflow) = watch::channel(Arc::new(first));
-        let (reach_tx, reach) = watch::channel(reach);
+        let ledger_handle = connect_ledger(&sources, &initial)?;
+        let (workflow_tx, workflow) = watch::channel(Arc::new(initial));
+        let (ledger_handle_tx, ledger_handle) = watch::channel(ledger_handle);
         tokio::spawn(async move {
             loop {
                 tokio::select! {
                     () = workflow_tx.closed() => return,
-                    () = tokio::time::sleep(LOOK) => {}
+                    () = tokio::time::sleep(RELOAD_INTERVAL) => {}
                 }
-                let before = workflow_tx.borrow().clone();
-                match renewed(&places, &before) {
+                let previous = workflow_tx.borrow().clone();
+                match reload(&sources, &previous) {
                     Ok(None) => {}
-                    Ok(Some((now, elsewhere))) => {
-                        if let Some(reach) = elsewhere {
+                    Ok(Some((current, new_ledger))) => {
+                        if let Some(ledger_handle) = new_ledger {
                             info!("ledger connection settings changed");
-                            reach_tx.send_replace(reach);
+                            ledger_handle_tx.send_replace(ledger_handle);
                         }
                         info!("reloaded the workflow configuration");
-                        workflow_tx.send_replace(Arc::new(now));
+                        workflow_tx.send_replace(Arc::new(current));
                     }
                     // This can also happen while the kubelet is updating the volume.
                     Err(e) => warn!(
@@ -99,7 +99,7 @@ impl GatewaySettings {
         });
         Ok(Self {
             workflow,
-            reach,
+            ledger_handle,
             keyring: Arc::new(keyring),
         })
     }
@@ -111,7 +111,7 @@ impl GatewaySettings {
 
     #[must_use]
     pub fn ledger(&self) -> Ledger {
-        self.reach.borrow().ledger.clone()
+        self.ledger_handle.borrow().ledger.clone()
     }
 
     #[must_use]
@@ -120,22 +120,22 @@ impl GatewaySettings {
     }
 
     /// Notifies the workers that steps are ready to be claimed.
-    pub fn wake(&self) {
-        self.reach.borrow().waker.notify();
+    pub fn notify_workers(&self) {
+        self.ledger_handle.borrow().notifier.notify();
     }
 }
 
-impl FilingLedger for GatewaySettings {
-    fn file<'a>(
+impl SubmissionStore for GatewaySettings {
+    fn submit<'a>(
         &'a self,
-        sealed: &'a [EncryptedSubmission],
+        submissions: &'a [EncryptedSubmission],
     ) -> BoxFuture<'a, Result<Vec<SubmitResult>, LedgerError>> {
         async move {
             // Use the current targets, not those at encryption time, so that a target that was
             // added in between also gets a step.
             let (ledger, workflow) = (self.ledger(), self.workflow());
             let targets: &[Target] = &workflow.targets;
-            ledger.submit(sealed, targets).await
+            ledger.submit(submissions, targets).await
         }
         .boxed()
     }
@@ -143,7 +143,7 @@ impl FilingLedger for GatewaySettings {
 
 /// Rejects a workflow without a target, an identifier or a regime. Without a target or an
 /// identifier, requests would close with nothing done.
-fn check(workflow: &Workflow) -> anyhow::Result<()> {
+fn validate_workflow(workflow: &Workflow) -> anyhow::Result<()> {
     anyhow::ensure!(
         !workflow.targets.is_empty()
             && !workflow.identifiers.is_empty()
@@ -154,33 +154,33 @@ fn check(workflow: &Workflow) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn reach(places: &Places, workflow: &Workflow) -> anyhow::Result<Reach> {
+fn connect_ledger(sources: &SettingsSources, workflow: &Workflow) -> anyhow::Result<LedgerHandle> {
     let user = role(&workflow.name, Role::Gateway);
     let database: &StoreDatabase = &workflow.ledger;
-    let tls: &Path = &places.tls;
-    let ledger = Ledger::new(database, &user, tls, places.connections, "domicile gateway")?;
-    let waker = Arc::new(ledger.work_notifier());
-    Ok(Reach { ledger, waker })
+    let tls: &Path = &sources.tls_dir;
+    let ledger = Ledger::new(database, &user, tls, sources.max_ledger_connections, "domicile gateway")?;
+    let notifier = Arc::new(ledger.work_notifier());
+    Ok(LedgerHandle { ledger, notifier })
 }
 
 /// Rereads the configuration. Returns `None` if it is unchanged, and otherwise the new workflow,
 /// with a new ledger handle if the ledger changed.
-fn renewed(
-    places: &Places,
-    before: &Workflow,
-) -> anyhow::Result<Option<(Workflow, Option<Reach>)>> {
-    let now = workflow_file::read(&places.config)?;
-    if now == *before {
+fn reload(
+    sources: &SettingsSources,
+    previous: &Workflow,
+) -> anyhow::Result<Option<(Workflow, Option<LedgerHandle>)>> {
+    let current = workflow_file::read(&sources.config)?;
+    if current == *previous {
         return Ok(None);
     }
-    check(&now)?;
+    validate_workflow(&current)?;
     // Requests belong to a workflow by name, so a file for a different workflow is a mistake.
     anyhow::ensure!(
-        now.name == before.name && now.namespace == before.namespace,
+        current.name == previous.name && current.namespace == previous.namespace,
         "the configuration file now describes a different workflow; restart the gateway if this is intended"
     );
-    let elsewhere = (now.ledger != before.ledger)
-        .then(|| reach(places, &now))
+    let new_ledger = (current.ledger != previous.ledger)
+        .then(|| connect_ledger(sources, &current))
         .transpose()?;
-    Ok(Some((now, elsewhere)))
+    Ok(Some((current, new_ledger)))
 }

@@ -16,45 +16,45 @@ use super::not_json;
 use super::problem::{Fault, Problem, ProblemKind};
 
 /// The error text for a duplicate key, shared by the visitor and [`parse`].
-const TWICE: &str = "duplicate key";
+const DUPLICATE_KEY: &str = "duplicate key";
 
 /// Parses a UTF-8 JSON body. Fails with a diagnosis if the body is not valid JSON or an object has
 /// a duplicate key.
 pub fn parse(body: &[u8]) -> Result<Value, Problem> {
-    let malformed = |why| Problem::new(ProblemKind::MalformedJson, why);
-    let text = not_json::text_of(body).map_err(malformed)?;
-    let read = |text: &str| {
-        let long = Cell::new(false);
-        let mut json = serde_json::Deserializer::from_str(text);
-        let value = Reader(&long).deserialize(&mut json)?;
-        json.end().map(|()| (value, long.get()))
+    let malformed = |detail| Problem::new(ProblemKind::MalformedJson, detail);
+    let text = not_json::decode_utf8(body).map_err(malformed)?;
+    let parse_text = |text: &str| {
+        let has_big_integer = Cell::new(false);
+        let mut deserializer = serde_json::Deserializer::from_str(text);
+        let value = StrictVisitor(&has_big_integer).deserialize(&mut deserializer)?;
+        deserializer.end().map(|()| (value, has_big_integer.get()))
     };
-    let whole = match read(text) {
-        Ok((_, true)) => read(&long_numbers_as_texts(text)),
-        read => read,
+    let result = match parse_text(text) {
+        Ok((_, true)) => parse_text(&quote_big_integers(text)),
+        parse_text => parse_text,
     };
-    whole.map(|(value, _)| value).map_err(|e| {
+    result.map(|(value, _)| value).map_err(|e| {
         // The parser's message may quote the input, so use only its position.
         let (line, column) = (e.line(), e.column());
         malformed(if e.is_data() {
-            format!("{TWICE} in a JSON object (line {line}, column {column}): remove one occurrence, or use an array for several values")
+            format!("{DUPLICATE_KEY} in a JSON object (line {line}, column {column}): remove one occurrence, or use an array for several values")
         } else {
-            not_json::why(text, line, column, e.is_eof())
+            not_json::diagnose(text, line, column, e.is_eof())
         })
     })
 }
 
 /// Rewrites integers that do not fit in `u64` or `i64` as strings, so that no digits are lost.
-fn long_numbers_as_texts(json: &str) -> String {
+fn quote_big_integers(json: &str) -> String {
     let (mut out, mut rest) = (String::with_capacity(json.len() + 16), json);
     while let Some(c) = rest.chars().next() {
         let len = match c {
             '"' => {
                 let mut escaped = false;
                 let end = rest.char_indices().skip(1).find(|(_, c)| {
-                    let ends = *c == '"' && !escaped;
+                    let is_closing_quote = *c == '"' && !escaped;
                     escaped = *c == '\\' && !escaped;
-                    ends
+                    is_closing_quote
                 });
                 end.map_or(rest.len(), |(at, _)| at + 1)
             }
@@ -63,13 +63,13 @@ fn long_numbers_as_texts(json: &str) -> String {
                 .unwrap_or(rest.len()),
             _ => c.len_utf8(),
         };
-        let (piece, after) = rest.split_at(len);
-        let digits = piece.strip_prefix('-').unwrap_or(piece);
-        let whole = digits.bytes().all(|b| b.is_ascii_digit());
-        if whole && piece.parse::<u64>().is_err() && piece.parse::<i64>().is_err() {
-            out.extend(["\"", piece, "\""]);
+        let (token, after) = rest.split_at(len);
+        let digits = token.strip_prefix('-').unwrap_or(token);
+        let is_integer = digits.bytes().all(|b| b.is_ascii_digit());
+        if is_integer && token.parse::<u64>().is_err() && token.parse::<i64>().is_err() {
+            out.extend(["\"", token, "\""]);
         } else {
-            out.push_str(piece);
+            out.push_str(token);
         }
         rest = after;
     }
@@ -79,16 +79,16 @@ fn long_numbers_as_texts(json: &str) -> String {
 /// Builds a `Value` and rejects duplicate keys. Sets the flag if an integer may have lost precision
 /// as a float.
 #[derive(Clone, Copy)]
-struct Reader<'a>(&'a Cell<bool>);
+struct StrictVisitor<'a>(&'a Cell<bool>);
 
-impl<'de> DeserializeSeed<'de> for Reader<'_> {
+impl<'de> DeserializeSeed<'de> for StrictVisitor<'_> {
     type Value = Value;
     fn deserialize<D: Deserializer<'de>>(self, d: D) -> Result<Value, D::Error> {
         d.deserialize_any(self)
     }
 }
 
-impl<'de> Visitor<'de> for Reader<'_> {
+impl<'de> Visitor<'de> for StrictVisitor<'_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -119,33 +119,33 @@ impl<'de> Visitor<'de> for Reader<'_> {
         Ok(v.into())
     }
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Value, A::Error> {
-        let mut all = Vec::new();
+        let mut items = Vec::new();
         while let Some(v) = seq.next_element_seed(self)? {
-            all.push(v);
+            items.push(v);
         }
-        Ok(Value::Array(all))
+        Ok(Value::Array(items))
     }
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
-        let mut all = Map::new();
+        let mut object = Map::new();
         while let Some(name) = map.next_key::<String>()? {
-            if all.contains_key(&name) {
-                return Err(A::Error::custom(TWICE));
+            if object.contains_key(&name) {
+                return Err(A::Error::custom(DUPLICATE_KEY));
             }
-            all.insert(name, map.next_value_seed(self)?);
+            object.insert(name, map.next_value_seed(self)?);
         }
-        Ok(Value::Object(all))
+        Ok(Value::Object(object))
     }
 }
 
 /// A JSON object whose fields are removed one at a time. Errors are collected, so that the client
 /// sees all of them at once.
-pub struct Fields {
+pub struct FieldReader {
     pointer: String,
     map: Map<String, Value>,
 }
 
 /// Returns the name of a value's JSON type, for error messages.
-pub fn type_of(value: &Value) -> &'static str {
+pub fn json_type_name(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
         Value::Bool(_) => "a boolean",
@@ -156,22 +156,22 @@ pub fn type_of(value: &Value) -> &'static str {
     }
 }
 
-fn wrong(pointer: String, expected: &str, value: &Value) -> Fault {
+fn wrong_type_fault(pointer: String, expected: &str, value: &Value) -> Fault {
     let detail = format!(
         "wrong JSON type: expected {expected}, got {}",
-        type_of(value)
+        json_type_name(value)
     );
     Fault::new(ProblemKind::WrongType, pointer, detail)
 }
 
-impl Fields {
+impl FieldReader {
     /// Creates a reader for the object at `pointer`. Records a fault and returns `None` if `value`
     /// is not an object.
-    pub fn of(value: Value, pointer: String, faults: &mut Vec<Fault>) -> Option<Self> {
+    pub fn new(value: Value, pointer: String, faults: &mut Vec<Fault>) -> Option<Self> {
         match value {
             Value::Object(map) => Some(Self { pointer, map }),
             other => {
-                faults.push(wrong(pointer, "an object", &other));
+                faults.push(wrong_type_fault(pointer, "an object", &other));
                 None
             }
         }
@@ -190,8 +190,8 @@ impl Fields {
     }
 
     /// Records that the required field `name` is missing.
-    pub fn missing(&self, name: &str, why: &str, faults: &mut Vec<Fault>) {
-        let detail = format!("missing required field {name}: {why}");
+    pub fn report_missing(&self, name: &str, hint: &str, faults: &mut Vec<Fault>) {
+        let detail = format!("missing required field {name}: {hint}");
         faults.push(Fault::new(
             ProblemKind::MissingField,
             self.pointer.clone(),
@@ -200,58 +200,58 @@ impl Fields {
     }
 
     /// Takes a required string field whose value must be one of `allowed`.
-    pub fn word(
+    pub fn take_enum(
         &mut self,
         name: &str,
-        known: &'static [&'static str],
+        allowed: &'static [&'static str],
         faults: &mut Vec<Fault>,
     ) -> Option<&'static str> {
-        let before = faults.len();
-        let given = self.string(name, faults);
-        let word = known.iter().find(|w| given.as_deref() == Some(**w));
-        let all = known.join(", ");
-        if given.is_none() && faults.len() == before {
-            self.missing(name, &format!("specify one of {all}"), faults);
-        } else if given.is_some() && word.is_none() {
-            let detail = format!("invalid value for {name}: must be one of {all}");
+        let fault_count = faults.len();
+        let value = self.take_string(name, faults);
+        let matched = allowed.iter().find(|w| value.as_deref() == Some(**w));
+        let choices = allowed.join(", ");
+        if value.is_none() && faults.len() == fault_count {
+            self.report_missing(name, &format!("specify one of {choices}"), faults);
+        } else if value.is_some() && matched.is_none() {
+            let detail = format!("invalid value for {name}: must be one of {choices}");
             faults.push(Fault::new(ProblemKind::Invalid, self.pointer(name), detail));
         }
-        word.copied()
+        matched.copied()
     }
 
-    pub fn string(&mut self, name: &str, faults: &mut Vec<Fault>) -> Option<String> {
+    pub fn take_string(&mut self, name: &str, faults: &mut Vec<Fault>) -> Option<String> {
         match self.take(name)? {
             Value::String(s) => Some(s),
             other => {
-                faults.push(wrong(self.pointer(name), "a string", &other));
+                faults.push(wrong_type_fault(self.pointer(name), "a string", &other));
                 None
             }
         }
     }
 
-    pub fn boolean(&mut self, name: &str, faults: &mut Vec<Fault>) -> Option<bool> {
+    pub fn take_bool(&mut self, name: &str, faults: &mut Vec<Fault>) -> Option<bool> {
         match self.take(name)? {
             Value::Bool(b) => Some(b),
             other => {
-                faults.push(wrong(self.pointer(name), "true or false", &other));
+                faults.push(wrong_type_fault(self.pointer(name), "true or false", &other));
                 None
             }
         }
     }
 
-    pub fn array(&mut self, name: &str, faults: &mut Vec<Fault>) -> Option<Vec<Value>> {
+    pub fn take_array(&mut self, name: &str, faults: &mut Vec<Fault>) -> Option<Vec<Value>> {
         match self.take(name)? {
-            Value::Array(all) => Some(all),
+            Value::Array(items) => Some(items),
             other => {
-                faults.push(wrong(self.pointer(name), "an array", &other));
+                faults.push(wrong_type_fault(self.pointer(name), "an array", &other));
                 None
             }
         }
     }
 
     /// Takes an RFC 3339 timestamp.
-    pub fn time(&mut self, name: &str, faults: &mut Vec<Fault>) -> Option<Timestamp> {
-        let text = self.string(name, faults)?;
+    pub fn take_timestamp(&mut self, name: &str, faults: &mut Vec<Fault>) -> Option<Timestamp> {
+        let text = self.take_string(name, faults)?;
         let parsed = text.parse().ok();
         if parsed.is_none() {
             faults.push(Fault::new(
@@ -265,31 +265,31 @@ impl Fields {
 
     /// Records a fault if any fields remain. The message lists `valid_fields`, not the unknown
     /// names.
-    pub fn done(self, known: &[&str], faults: &mut Vec<Fault>) {
+    pub fn reject_unknown(self, valid_fields: &[&str], faults: &mut Vec<Fault>) {
         if self.map.is_empty() {
             return;
         }
-        let left = self.map.len();
+        let unknown_count = self.map.len();
         let detail = format!(
-            "the object has {left} unknown field{}; valid fields are: {}",
-            if left == 1 { "" } else { "s" },
-            known.join(", ")
+            "the object has {unknown_count} unknown field{}; valid fields are: {}",
+            if unknown_count == 1 { "" } else { "s" },
+            valid_fields.join(", ")
         );
         faults.push(Fault::new(ProblemKind::UnknownField, self.pointer, detail));
     }
 
     /// Returns the fields that have not been taken.
-    pub fn rest(self) -> Map<String, Value> {
+    pub fn into_remaining(self) -> Map<String, Value> {
         self.map
     }
 }
 
 /// Converts an array element to a string, or records a fault.
-pub fn item(value: Value, pointer: String, faults: &mut Vec<Fault>) -> Option<String> {
+pub fn expect_string(value: Value, pointer: String, faults: &mut Vec<Fault>) -> Option<String> {
     match value {
         Value::String(s) => Some(s),
         other => {
-            faults.push(wrong(pointer, "a string", &other));
+            faults.push(wrong_type_fault(pointer, "a string", &other));
             None
         }
     }
@@ -301,7 +301,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_name_given_twice_is_refused_at_any_depth() {
+    fn rejects_duplicate_keys_at_any_depth() {
         for body in [
             r#"{"a":1,"a":2}"#,
             r#"{"identifiers":{"email":"x@canary","email":"y"}}"#,
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn depth_is_bounded() {
+    fn rejects_excessive_nesting() {
         let deep = "[".repeat(100_000);
         assert_eq!(
             parse(deep.as_bytes()).unwrap_err().kind,
@@ -324,27 +324,27 @@ mod tests {
     }
 
     #[test]
-    fn no_digit_of_a_whole_number_is_lost() {
+    fn preserves_digits_of_big_integers() {
         let long = "89014103211118510720123456789";
-        let read = parse(
+        let parsed = parse(
             format!(r#"{{"a\"1":[{long},-{long},7,18446744073709551615,1.5,1e30]}}"#).as_bytes(),
         );
-        let wanted =
+        let expected =
             serde_json::json!({"a\"1": [long, format!("-{long}"), 7, u64::MAX, 1.5, 1e30]});
-        assert_eq!(read.unwrap(), wanted);
+        assert_eq!(parsed.unwrap(), expected);
     }
 
     proptest! {
         /// Invalid JSON is rejected without quoting the input, and valid JSON is parsed unchanged.
         #[test]
-        fn never_repeats(secret in "[qxz]{8,20}", cut in 0usize..60) {
-            let whole = format!(r#"{{"identifiers":{{"email":"{secret}"}},"kind":"deletion"}}"#);
-            let body = &whole.as_bytes()[..cut.min(whole.len())];
+        fn errors_never_quote_input(secret in "[qxz]{8,20}", len in 0usize..60) {
+            let full_body = format!(r#"{{"identifiers":{{"email":"{secret}"}},"kind":"deletion"}}"#);
+            let body = &full_body.as_bytes()[..len.min(full_body.len())];
             match parse(body) {
                 Ok(v) => prop_assert_eq!(v, serde_json::from_slice::<Value>(body).unwrap()),
                 Err(problem) => {
-                    let said = format!("{problem:?}");
-                    prop_assert!(!said.contains(&secret));
+                    let message = format!("{problem:?}");
+                    prop_assert!(!message.contains(&secret));
                 }
             }
         }

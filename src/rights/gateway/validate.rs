@@ -16,22 +16,22 @@ use utoipa::ToSchema;
 use uuid::Uuid;
 
 use super::problem::{Fault, ProblemKind};
-use super::strict_json::{Fields, item};
+use super::strict_json::{FieldReader, expect_string};
 use domicile_api::rights_workflow::{Regime, NoMatchAction};
 use domicile_ledger::model::{Channel, Submission, PrivacyRequestKind, SubjectMessage};
 use domicile_ledger::workflow_file::Workflow;
 use domicile_rules::deadlines::may_require_approval;
-use identifiers::{Values, identifiers};
+use identifiers::{Values, parse_identifiers};
 
 /// Maximum age of `receivedAt`. It allows for postal delays, but an older date is probably a
 /// mistake.
-pub const RECEIVED_AGO_MAX: Duration = Duration::from_secs(90 * 86_400);
+pub const MAX_RECEIPT_AGE: Duration = Duration::from_secs(90 * 86_400);
 /// How far a client's clock may be ahead of the gateway's.
-pub const AHEAD_MAX: Duration = Duration::from_secs(60);
+pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
 /// The valid request kinds, as listed in error messages.
-const KINDS: &str = "deletion, access, correction, opt-out";
-const MESSAGE_MAX: usize = 4_000;
-pub const KEY_MAX: usize = 255;
+const VALID_KINDS: &str = "deletion, access, correction, opt-out";
+const MAX_MESSAGE_CHARS: usize = 4_000;
+pub const MAX_IDEMPOTENCY_KEY_LEN: usize = 255;
 
 /// A privacy request to submit.
 #[derive(Clone, Serialize, Deserialize, ToSchema)]
@@ -81,30 +81,30 @@ impl std::fmt::Debug for NewRequest {
 
 /// How a request is submitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sent {
+pub enum SubmissionMode {
     /// As a single request.
-    Alone,
+    Single,
     /// As a single request, from a user who has confirmed that a required identifier is not known
     /// yet. The statutory deadline runs regardless.
     Incomplete,
     /// As the item with this index in a bulk submission. Most data subjects on such a list may have
     /// no data in any target.
-    InBulk(usize),
+    Bulk(usize),
 }
 
-impl Sent {
+impl SubmissionMode {
     /// Returns the location of the request in the body, as an RFC 6901 JSON pointer.
     #[must_use]
     pub fn pointer(self) -> String {
         match self {
-            Self::Alone | Self::Incomplete => String::new(),
-            Self::InBulk(n) => format!("/requests/{n}/request"),
+            Self::Single | Self::Incomplete => String::new(),
+            Self::Bulk(n) => format!("/requests/{n}/request"),
         }
     }
 }
 
 /// The JSON field names of [`NewRequest`].
-pub const FIELDS: &[&str] = &[
+pub const NEW_REQUEST_FIELDS: &[&str] = &[
     "kind",
     "regimes",
     "identifiers",
@@ -115,46 +115,46 @@ pub const FIELDS: &[&str] = &[
 ];
 
 /// Returns the serialized name of a unit enum variant.
-pub fn word<T: Serialize>(of: T) -> String {
-    match serde_json::to_value(of) {
+pub fn wire_name<T: Serialize>(variant: T) -> String {
+    match serde_json::to_value(variant) {
         Ok(Value::String(s)) => s,
         _ => String::new(),
     }
 }
 
 /// Parses a unit enum variant from its serialized name.
-pub(super) fn parse_word<T: for<'de> Deserialize<'de>>(text: &str) -> Option<T> {
+pub(super) fn parse_wire_name<T: for<'de> Deserialize<'de>>(text: &str) -> Option<T> {
     T::deserialize(serde::de::value::StrDeserializer::<serde::de::value::Error>::new(text)).ok()
 }
 
 /// Validates an idempotency key, or returns a message that describes the valid format.
-pub fn key(text: &str) -> Result<String, String> {
-    let ok =
-        !text.is_empty() && text.len() <= KEY_MAX && text.bytes().all(|b| b.is_ascii_graphic());
-    ok.then(|| text.to_owned()).ok_or_else(|| {
-        format!("the idempotency key must be 1 to {KEY_MAX} printable ASCII characters without spaces, for example a UUID")
+pub fn parse_idempotency_key(text: &str) -> Result<String, String> {
+    let is_valid =
+        !text.is_empty() && text.len() <= MAX_IDEMPOTENCY_KEY_LEN && text.bytes().all(|b| b.is_ascii_graphic());
+    is_valid.then(|| text.to_owned()).ok_or_else(|| {
+        format!("the idempotency key must be 1 to {MAX_IDEMPOTENCY_KEY_LEN} printable ASCII characters without spaces, for example a UUID")
     })
 }
 
 /// Converts a request body to a submission, or returns all of its validation errors.
-pub fn check(
+pub fn validate_submission(
     body: Value,
-    sent: Sent,
+    mode: SubmissionMode,
     workflow: &Workflow,
     now: Timestamp,
     id: Uuid,
 ) -> Result<Submission, Vec<Fault>> {
     let mut faults = Vec::new();
-    let Some(mut fields) = Fields::of(body, sent.pointer(), &mut faults) else {
+    let Some(mut fields) = FieldReader::new(body, mode.pointer(), &mut faults) else {
         return Err(faults);
     };
-    let kind = kind(&mut fields, &mut faults);
-    let regimes = regimes(&mut fields, workflow, &mut faults);
-    let identifiers = identifiers(&mut fields, workflow, (kind, sent), &mut faults);
-    let channel = channel(&mut fields, &mut faults);
-    let received_at = received(&mut fields, now, &mut faults);
+    let kind = parse_kind(&mut fields, &mut faults);
+    let regimes = parse_regimes(&mut fields, workflow, &mut faults);
+    let identifiers = parse_identifiers(&mut fields, workflow, (kind, mode), &mut faults);
+    let channel = parse_channel(&mut fields, &mut faults);
+    let received_at = parse_received_at(&mut fields, now, &mut faults);
     let needs_approval = fields
-        .boolean("needsApproval", &mut faults)
+        .take_bool("needsApproval", &mut faults)
         .unwrap_or(false);
     if let (true, Some(kind)) = (needs_approval && !regimes.is_empty(), kind)
         && !may_require_approval(&regimes, kind)
@@ -166,8 +166,8 @@ pub fn check(
              approval, which is the identity check: omit needsApproval",
         ));
     }
-    let message = message(&mut fields, &mut faults);
-    fields.done(FIELDS, &mut faults);
+    let message = parse_message(&mut fields, &mut faults);
+    fields.reject_unknown(NEW_REQUEST_FIELDS, &mut faults);
     match (kind, identifiers, faults.is_empty()) {
         (Some(kind), Some(identifiers), true) => Ok(Submission {
             id,
@@ -178,7 +178,7 @@ pub fn check(
             received_at: received_at.unwrap_or(now),
             needs_approval,
             idempotency_key: None,
-            review_if_no_match: reviewed(workflow, channel, sent),
+            review_if_no_match: needs_review_if_no_match(workflow, channel, mode),
             message,
         }),
         _ => Err(faults),
@@ -186,78 +186,78 @@ pub fn check(
 }
 
 /// Returns whether the request goes to review if no target has data on the data subject.
-fn reviewed(workflow: &Workflow, channel: Channel, sent: Sent) -> bool {
-    let when = match (sent, channel) {
-        (Sent::InBulk(_), _) | (_, Channel::Registry) => workflow.nobody_found.lists,
-        (Sent::Alone | Sent::Incomplete, Channel::Api | Channel::Operator | Channel::Agent) => {
+fn needs_review_if_no_match(workflow: &Workflow, channel: Channel, mode: SubmissionMode) -> bool {
+    let policy = match (mode, channel) {
+        (SubmissionMode::Bulk(_), _) | (_, Channel::Registry) => workflow.nobody_found.lists,
+        (SubmissionMode::Single | SubmissionMode::Incomplete, Channel::Api | Channel::Operator | Channel::Agent) => {
             workflow.nobody_found.requests
         }
     };
-    when == NoMatchAction::Review
+    policy == NoMatchAction::Review
 }
 
-fn kind(fields: &mut Fields, faults: &mut Vec<Fault>) -> Option<PrivacyRequestKind> {
-    let before = faults.len();
-    let Some(text) = fields.string("kind", faults) else {
-        if faults.len() == before {
-            let why = format!("specify one of {KINDS}");
-            fields.missing("kind", &why, faults);
+fn parse_kind(fields: &mut FieldReader, faults: &mut Vec<Fault>) -> Option<PrivacyRequestKind> {
+    let fault_count = faults.len();
+    let Some(text) = fields.take_string("kind", faults) else {
+        if faults.len() == fault_count {
+            let hint = format!("specify one of {VALID_KINDS}");
+            fields.report_missing("kind", &hint, faults);
         }
         return None;
     };
-    if let Some(kind) = parse_word(&text) {
+    if let Some(kind) = parse_wire_name(&text) {
         return Some(kind);
     }
     faults.push(Fault::new(
         ProblemKind::UnsupportedKind,
         fields.pointer("kind"),
-        format!("unknown request kind; valid kinds are: {KINDS}"),
+        format!("unknown request kind; valid kinds are: {VALID_KINDS}"),
     ));
     None
 }
 
-fn regimes(fields: &mut Fields, workflow: &Workflow, faults: &mut Vec<Fault>) -> Vec<Regime> {
-    let at = fields.pointer("regimes");
-    let before = faults.len();
-    let Some(all) = fields.array("regimes", faults) else {
-        return if faults.len() == before {
+fn parse_regimes(fields: &mut FieldReader, workflow: &Workflow, faults: &mut Vec<Fault>) -> Vec<Regime> {
+    let pointer = fields.pointer("regimes");
+    let fault_count = faults.len();
+    let Some(items) = fields.take_array("regimes", faults) else {
+        return if faults.len() == fault_count {
             workflow.regimes.clone()
         } else {
             Vec::new()
         };
     };
-    let known = || {
-        let known: Vec<String> = workflow.regimes.iter().map(word).collect();
-        known.join(", ")
+    let valid_regimes = || {
+        let valid_regimes: Vec<String> = workflow.regimes.iter().map(wire_name).collect();
+        valid_regimes.join(", ")
     };
-    if all.is_empty() {
+    if items.is_empty() {
         faults.push(Fault::new(
             ProblemKind::UnknownRegime,
-            at,
+            pointer,
             format!(
                 "regimes must not be empty: list at least one regime, or omit the field to apply all regimes of the workflow ({})",
-                known()
+                valid_regimes()
             ),
         ));
         return Vec::new();
     }
     let mut chosen = BTreeSet::new();
-    for (n, value) in all.into_iter().enumerate() {
-        let at = format!("{at}/{n}");
-        let Some(text) = item(value, at.clone(), faults) else {
+    for (n, value) in items.into_iter().enumerate() {
+        let pointer = format!("{pointer}/{n}");
+        let Some(text) = expect_string(value, pointer.clone(), faults) else {
             continue;
         };
-        match parse_word::<Regime>(&text).filter(|r| workflow.regimes.contains(r)) {
+        match parse_wire_name::<Regime>(&text).filter(|r| workflow.regimes.contains(r)) {
             Some(regime) => {
                 chosen.insert(regime);
             }
             None => faults.push(Fault::new(
                 ProblemKind::UnknownRegime,
-                at,
+                pointer,
                 format!(
                     "the regime is not configured in workflow {}; valid regimes are: {}",
                     workflow.name,
-                    known()
+                    valid_regimes()
                 ),
             )),
         }
@@ -265,11 +265,11 @@ fn regimes(fields: &mut Fields, workflow: &Workflow, faults: &mut Vec<Fault>) ->
     chosen.into_iter().collect()
 }
 
-fn channel(fields: &mut Fields, faults: &mut Vec<Fault>) -> Channel {
-    let Some(text) = fields.string("channel", faults) else {
+fn parse_channel(fields: &mut FieldReader, faults: &mut Vec<Fault>) -> Channel {
+    let Some(text) = fields.take_string("channel", faults) else {
         return Channel::Api;
     };
-    parse_word(&text).unwrap_or_else(|| {
+    parse_wire_name(&text).unwrap_or_else(|| {
         faults.push(Fault::new(
             ProblemKind::UnknownChannel,
             fields.pointer("channel"),
@@ -279,34 +279,34 @@ fn channel(fields: &mut Fields, faults: &mut Vec<Fault>) -> Channel {
     })
 }
 
-fn received(fields: &mut Fields, now: Timestamp, faults: &mut Vec<Fault>) -> Option<Timestamp> {
-    let at = fields.time("receivedAt", faults)?;
-    let ago = now.duration_since(at);
-    let detail = if ago.is_negative() && ago.unsigned_abs() > AHEAD_MAX {
+fn parse_received_at(fields: &mut FieldReader, now: Timestamp, faults: &mut Vec<Fault>) -> Option<Timestamp> {
+    let received_at = fields.take_timestamp("receivedAt", faults)?;
+    let age = now.duration_since(received_at);
+    let detail = if age.is_negative() && age.unsigned_abs() > MAX_CLOCK_SKEW {
         "the time of receipt is in the future: specify when the request was received, or omit the field to use the current time"
-    } else if !ago.is_negative() && ago.unsigned_abs() > RECEIVED_AGO_MAX {
+    } else if !age.is_negative() && age.unsigned_abs() > MAX_RECEIPT_AGE {
         "the time of receipt is more than 90 days ago: submit only requests from the last 90 days, and handle older ones manually as \
          overdue"
     } else {
         // Clamp to now: if the client's clock is ahead, a date that has not begun yet would give a
         // later deadline.
-        return Some(at.min(now));
+        return Some(received_at.min(now));
     };
     let pointer = fields.pointer("receivedAt");
     faults.push(Fault::new(ProblemKind::InvalidTime, pointer, detail));
     None
 }
 
-fn message(fields: &mut Fields, faults: &mut Vec<Fault>) -> Option<SubjectMessage> {
-    let text = fields.string("message", faults)?;
+fn parse_message(fields: &mut FieldReader, faults: &mut Vec<Fault>) -> Option<SubjectMessage> {
+    let text = fields.take_string("message", faults)?;
     // A web form may send an empty message.
     let text = text.trim();
-    let odd = |c: char| c.is_control() && !['\n', '\r', '\t'].contains(&c);
-    if text.chars().count() > MESSAGE_MAX || text.chars().any(odd) {
+    let is_forbidden_control = |c: char| c.is_control() && !['\n', '\r', '\t'].contains(&c);
+    if text.chars().count() > MAX_MESSAGE_CHARS || text.chars().any(is_forbidden_control) {
         faults.push(Fault::new(
             ProblemKind::Invalid,
             fields.pointer("message"),
-            format!("the message must have at most {MESSAGE_MAX} characters, and no control characters other than line breaks and tabs"),
+            format!("the message must have at most {MAX_MESSAGE_CHARS} characters, and no control characters other than line breaks and tabs"),
         ));
     }
     (!text.is_empty()).then(|| SubjectMessage(text.to_owned()))

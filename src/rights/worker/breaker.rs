@@ -7,16 +7,16 @@
 
 use std::time::Duration;
 
-use super::clock::Moment;
+use super::clock::BootInstant;
 
 /// Maximum open time after the first failure.
-const FIRST: Duration = Duration::from_millis(250);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
 /// Maximum interval between trial batches for a target that is unreachable or fails for every
 /// subject.
-pub const PROBE_UNREACHABLE: Duration = Duration::from_millis(1_500);
+pub const MAX_PROBE_INTERVAL: Duration = Duration::from_millis(1_500);
 /// Maximum interval between logins after the credentials were rejected. More frequent attempts
 /// could lock the account.
-pub const PROBE_CREDENTIALS: Duration = Duration::from_secs(15);
+pub const MAX_LOGIN_RETRY_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The state of a circuit breaker, which is also exported as a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub enum BreakerState {
     /// The target failed and is not being used.
     Open {
         /// When a trial batch is allowed.
-        until: Moment,
+        until: BootInstant,
     },
     /// A trial batch is allowed.
     HalfOpen,
@@ -34,13 +34,13 @@ pub enum BreakerState {
 
 /// What the breaker currently allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Permit {
+pub enum BreakerPermit {
     /// Claim a batch of the normal size.
-    Whole,
+    FullBatch,
     /// Claim a small batch to test the target.
-    Probe,
+    TrialBatch,
     /// Claim nothing until this time.
-    Wait(Moment),
+    Wait(BootInstant),
 }
 
 /// The cause of a target-wide failure.
@@ -53,69 +53,69 @@ pub enum BreakerFault {
 
 /// The circuit breaker of one target.
 #[derive(Clone, Debug)]
-pub struct Breaker {
+pub struct CircuitBreaker {
     state: BreakerState,
     /// Consecutive failures with the same cause.
     failures: u32,
     /// The cause of the most recent failure.
     fault: Option<BreakerFault>,
     /// Whether a batch has succeeded since the breaker was created.
-    proven: bool,
+    has_succeeded: bool,
 }
 
-impl Default for Breaker {
+impl Default for CircuitBreaker {
     fn default() -> Self {
         Self {
             state: BreakerState::Closed,
             failures: 0,
             fault: None,
-            proven: false,
+            has_succeeded: false,
         }
     }
 }
 
-impl Breaker {
+impl CircuitBreaker {
     #[must_use]
     pub fn state(&self) -> BreakerState {
         self.state
     }
 
     #[must_use]
-    pub fn closed(&self) -> bool {
+    pub fn is_closed(&self) -> bool {
         self.state == BreakerState::Closed
     }
 
     /// Returns whether the target worked when it was last tried. Returns false if it has not been
     /// tried yet.
     #[must_use]
-    pub fn works(&self) -> bool {
-        self.closed() && self.proven
+    pub fn is_known_healthy(&self) -> bool {
+        self.is_closed() && self.has_succeeded
     }
 
     /// Returns what is allowed at `now`. The breaker stays half-open until a success or a failure
     /// is recorded. An empty claim is neither.
-    pub fn permit(&mut self, now: Moment) -> Permit {
+    pub fn permit(&mut self, now: BootInstant) -> BreakerPermit {
         match self.state {
-            BreakerState::Closed => Permit::Whole,
-            BreakerState::Open { until } if now < until => Permit::Wait(until),
+            BreakerState::Closed => BreakerPermit::FullBatch,
+            BreakerState::Open { until } if now < until => BreakerPermit::Wait(until),
             BreakerState::Open { .. } | BreakerState::HalfOpen => {
                 self.state = BreakerState::HalfOpen;
-                Permit::Probe
+                BreakerPermit::TrialBatch
             }
         }
     }
 
     /// Closes the breaker after the target succeeded for at least one subject.
-    pub fn succeeded(&mut self) {
+    pub fn record_success(&mut self) {
         *self = Self {
-            proven: true,
+            has_succeeded: true,
             ..Self::default()
         };
     }
 
     /// Allows an immediate trial, because the fault may have been fixed and an administrator is
     /// probably waiting for the result.
-    pub fn mended(&mut self, now: Moment) {
+    pub fn retry_now(&mut self, now: BootInstant) {
         if let BreakerState::Open { .. } = self.state {
             self.state = BreakerState::Open { until: now };
             self.failures = 0;
@@ -124,22 +124,22 @@ impl Breaker {
 
     /// Opens the breaker after a target-wide failure. `jitter` is in `0..=1`, and keeps the workers
     /// of a region from retrying in lockstep.
-    pub fn failed(&mut self, now: Moment, fault: BreakerFault, dice: f64) {
-        let longest = match fault {
-            BreakerFault::Credentials => PROBE_CREDENTIALS,
-            BreakerFault::Other => PROBE_UNREACHABLE,
+    pub fn record_failure(&mut self, now: BootInstant, fault: BreakerFault, jitter: f64) {
+        let max_interval = match fault {
+            BreakerFault::Credentials => MAX_LOGIN_RETRY_INTERVAL,
+            BreakerFault::Other => MAX_PROBE_INTERVAL,
         };
         // Restart the backoff when the cause changes, for example on the first rejected login after
         // a long outage.
         if self.fault.replace(fault) != Some(fault) {
             self.failures = 0;
         }
-        let grown = FIRST.saturating_mul(1 << self.failures.min(16));
+        let exponential = INITIAL_BACKOFF.saturating_mul(1 << self.failures.min(16));
         self.failures = self.failures.saturating_add(1);
-        let share = 0.5 + dice.clamp(0.0, 1.0) / 2.0;
-        let pause = grown.min(longest).mul_f64(share);
+        let factor = 0.5 + jitter.clamp(0.0, 1.0) / 2.0;
+        let delay = exponential.min(max_interval).mul_f64(factor);
         self.state = BreakerState::Open {
-            until: now.after(pause),
+            until: now.saturating_add(delay),
         };
     }
 }
@@ -151,86 +151,86 @@ mod tests {
 
     #[derive(Clone, Copy, Debug)]
     enum Event {
-        Pass(u64),
-        Ask,
+        AdvanceTime(u64),
+        RequestPermit,
         Success,
-        Mended,
+        RetryNow,
         Failure(BreakerFault, f64),
     }
 
-    fn event() -> impl Strategy<Value = Event> {
+    fn arbitrary_event() -> impl Strategy<Value = Event> {
         prop_oneof![
-            (0u64..3_000).prop_map(Event::Pass),
-            Just(Event::Ask),
+            (0u64..3_000).prop_map(Event::AdvanceTime),
+            Just(Event::RequestPermit),
             Just(Event::Success),
-            Just(Event::Mended),
-            (any::<bool>(), 0.0f64..=1.0).prop_map(|(credentials, dice)| Event::Failure(
+            Just(Event::RetryNow),
+            (any::<bool>(), 0.0f64..=1.0).prop_map(|(credentials, jitter)| Event::Failure(
                 if credentials {
                     BreakerFault::Credentials
                 } else {
                     BreakerFault::Other
                 },
-                dice
+                jitter
             )),
         ]
     }
 
     #[test]
-    fn a_probe_that_succeeds_closes_it_at_once() {
-        let mut breaker = Breaker::default();
-        let now = Moment(0);
-        assert_eq!(breaker.permit(now), Permit::Whole);
-        breaker.failed(now, BreakerFault::Other, 1.0);
-        assert_eq!(breaker.permit(now), Permit::Wait(Moment(250)));
-        assert_eq!(breaker.permit(Moment(250)), Permit::Probe);
+    fn successful_trial_closes_breaker() {
+        let mut breaker = CircuitBreaker::default();
+        let now = BootInstant(0);
+        assert_eq!(breaker.permit(now), BreakerPermit::FullBatch);
+        breaker.record_failure(now, BreakerFault::Other, 1.0);
+        assert_eq!(breaker.permit(now), BreakerPermit::Wait(BootInstant(250)));
+        assert_eq!(breaker.permit(BootInstant(250)), BreakerPermit::TrialBatch);
         assert_eq!(
-            breaker.permit(Moment(251)),
-            Permit::Probe,
+            breaker.permit(BootInstant(251)),
+            BreakerPermit::TrialBatch,
             "an empty claim leaves the breaker half-open"
         );
-        breaker.succeeded();
-        assert_eq!(breaker.permit(Moment(252)), Permit::Whole);
+        breaker.record_success();
+        assert_eq!(breaker.permit(BootInstant(252)), BreakerPermit::FullBatch);
     }
 
     #[test]
-    fn a_refused_login_after_a_long_outage_waits_no_longer_than_a_first_one() {
-        let mut breaker = Breaker::default();
+    fn backoff_resets_when_failure_cause_changes() {
+        let mut breaker = CircuitBreaker::default();
         for _ in 0..20 {
-            breaker.failed(Moment(0), BreakerFault::Other, 1.0);
+            breaker.record_failure(BootInstant(0), BreakerFault::Other, 1.0);
         }
-        breaker.failed(Moment(0), BreakerFault::Credentials, 1.0);
-        assert_eq!(breaker.permit(Moment(0)), Permit::Wait(Moment(250)));
+        breaker.record_failure(BootInstant(0), BreakerFault::Credentials, 1.0);
+        assert_eq!(breaker.permit(BootInstant(0)), BreakerPermit::Wait(BootInstant(250)));
     }
 
     proptest! {
         /// After any sequence of events, the target is retried within the maximum interval, and a
         /// success closes the breaker.
         #[test]
-        fn it_never_waits_longer_than_promised(events in prop::collection::vec(event(), 0..60)) {
-            let (mut breaker, mut now) = (Breaker::default(), Moment(1_000));
+        fn never_stays_open_beyond_maximum_interval(events in prop::collection::vec(arbitrary_event(), 0..60)) {
+            let (mut breaker, mut now) = (CircuitBreaker::default(), BootInstant(1_000));
             for event in events {
                 match event {
-                    Event::Pass(ms) => now = now.after(Duration::from_millis(ms)),
-                    Event::Ask => drop(breaker.permit(now)),
+                    Event::AdvanceTime(ms) => now = now.saturating_add(Duration::from_millis(ms)),
+                    Event::RequestPermit => drop(breaker.permit(now)),
                     Event::Success => {
-                        breaker.succeeded();
-                        prop_assert_eq!(breaker.permit(now), Permit::Whole);
+                        breaker.record_success();
+                        prop_assert_eq!(breaker.permit(now), BreakerPermit::FullBatch);
                     }
-                    Event::Mended => {
-                        breaker.mended(now);
-                        prop_assert!(!matches!(breaker.clone().permit(now), Permit::Wait(_)));
+                    Event::RetryNow => {
+                        breaker.retry_now(now);
+                        prop_assert!(!matches!(breaker.clone().permit(now), BreakerPermit::Wait(_)));
                     }
-                    Event::Failure(fault, dice) => {
-                        breaker.failed(now, fault, dice);
-                        let Permit::Wait(until) = breaker.permit(now) else {
+                    Event::Failure(fault, jitter) => {
+                        breaker.record_failure(now, fault, jitter);
+                        let BreakerPermit::Wait(until) = breaker.permit(now) else {
                             return Err(TestCaseError::fail("the breaker did not open"));
                         };
-                        let longest = match fault {
-                            BreakerFault::Other => PROBE_UNREACHABLE,
-                            BreakerFault::Credentials => PROBE_CREDENTIALS,
+                        let max_interval = match fault {
+                            BreakerFault::Other => MAX_PROBE_INTERVAL,
+                            BreakerFault::Credentials => MAX_LOGIN_RETRY_INTERVAL,
                         };
-                        prop_assert!(until > now && until.since(now) <= longest);
-                        prop_assert_eq!(breaker.clone().permit(until), Permit::Probe);
+                        prop_assert!(until > now && until.duration_since(now) <= max_interval);
+                        prop_assert_eq!(breaker.clone().permit(until), BreakerPermit::TrialBatch);
                     }
                 }
             }

@@ -11,9 +11,9 @@ use domicile_shared::clock::boottime_ms;
 /// A monotonic time in milliseconds since boot, including time during which the machine was
 /// suspended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Moment(pub u64);
+pub struct BootInstant(pub u64);
 
-impl Moment {
+impl BootInstant {
     #[must_use]
     pub fn now() -> Self {
         Self(boottime_ms())
@@ -21,14 +21,14 @@ impl Moment {
 
     /// Returns the instant `duration` later, saturating on overflow.
     #[must_use]
-    pub fn after(self, pause: Duration) -> Self {
-        let ms = u64::try_from(pause.as_millis()).unwrap_or(u64::MAX);
+    pub fn saturating_add(self, duration: Duration) -> Self {
+        let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         Self(self.0.saturating_add(ms))
     }
 
     /// Returns the time elapsed since `earlier`, or zero if `earlier` is later than `self`.
     #[must_use]
-    pub fn since(self, earlier: Self) -> Duration {
+    pub fn duration_since(self, earlier: Self) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
     }
 }
@@ -38,21 +38,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn differences_never_go_below_nothing() {
-        let (a, b) = (Moment(5), Moment(7));
-        assert_eq!(b.since(a), Duration::from_millis(2));
-        assert_eq!(a.since(b), Duration::ZERO);
-        assert_eq!(a.after(Duration::from_millis(2)), b);
-        assert_eq!(b.after(Duration::MAX), Moment(u64::MAX));
+    fn arithmetic_saturates() {
+        let (a, b) = (BootInstant(5), BootInstant(7));
+        assert_eq!(b.duration_since(a), Duration::from_millis(2));
+        assert_eq!(a.duration_since(b), Duration::ZERO);
+        assert_eq!(a.saturating_add(Duration::from_millis(2)), b);
+        assert_eq!(b.saturating_add(Duration::MAX), BootInstant(u64::MAX));
     }
 
-    fn files(dir: &std::path::Path, all: &mut Vec<std::path::PathBuf>) {
+    fn collect_files(dir: &std::path::Path, paths: &mut Vec<std::path::PathBuf>) {
         for entry in std::fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
-                files(&path, all);
+                collect_files(&path, paths);
             } else {
-                all.push(path);
+                paths.push(path);
             }
         }
     }
@@ -60,13 +60,13 @@ mod tests {
     /// Checks that no worker source file reads the wall clock, so that a node with a wrong clock
     /// has no effect.
     #[test]
-    fn the_time_of_day_is_read_nowhere_in_the_worker() {
-        let mut all = Vec::new();
+    fn worker_never_reads_wall_clock() {
+        let mut paths = Vec::new();
         let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("worker");
-        files(&root, &mut all);
-        assert!(all.len() > 10);
+        collect_files(&root, &mut paths);
+        assert!(paths.len() > 10);
         // Each pattern is split in two, so that this file does not match it.
-        let words = [
+        let patterns = [
             ("Timestamp", "::now"),
             ("Zoned", "::now"),
             ("System", "Time"),
@@ -76,10 +76,10 @@ mod tests {
             ("Utc", "::now"),
         ]
         .map(|(a, b)| format!("{a}{b}"));
-        for path in all {
+        for path in paths {
             let text = std::fs::read_to_string(&path).unwrap();
-            for word in &words {
-                assert!(!text.contains(word), "{word} in {}", path.display());
+            for pattern in &patterns {
+                assert!(!text.contains(pattern), "{pattern} in {}", path.display());
             }
         }
     }

@@ -12,29 +12,29 @@ use tracing::{debug, warn};
 use uuid::Uuid;
 
 use super::breaker::BreakerFault;
-use super::find_culprit::{CulpritSearch, Fate, Scope, TargetHealth};
-use super::lease::{Lease, LeaseEnded, while_held};
-use super::metrics::OfTarget;
-use super::proof::{last_erasure, unanswered};
-use super::step_outcome::{ProbeResult, scope};
-use crate::log_fields::Requests;
+use super::find_culprit::{BatchBisector, SubjectVerdict, FailureScope, TargetHealth};
+use super::lease::{LocalLease, LeaseExpiredError, while_held};
+use super::metrics::TargetMetrics;
+use super::proof::{last_erasure, lost_response_evidence};
+use super::step_outcome::{ErasureResult, failure_scope};
+use crate::log_fields::RequestIds;
 use domicile_connectors::{SubjectResults, Connector, TargetError, Presence, FailureReason, Subject};
 use domicile_ledger::model::{Evidence, Identifiers};
 
 /// A backstop for connectors that fail to enforce their own timeouts. When it expires, the target
 /// counts as unreachable.
-const CALL: Duration = Duration::from_secs(600);
+const CONNECTOR_CALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The erasure step of one data subject.
 #[derive(Clone, Debug)]
-pub struct PersonStep {
+pub struct ErasureStep {
     pub request: Uuid,
     pub identifiers: Identifiers,
     /// The step awaits its second verification. It is probed first, and erased again only if the
     /// data has reappeared.
     pub settling: bool,
     /// The evidence that earlier attempts recorded.
-    pub before: Evidence,
+    pub prior_evidence: Evidence,
     /// The number of earlier failed attempts.
     pub failures: u32,
 }
@@ -43,24 +43,24 @@ pub struct PersonStep {
 #[derive(Debug)]
 pub struct BatchOutcome {
     /// One result per step, in input order.
-    pub seen: Vec<ProbeResult>,
+    pub results: Vec<ErasureResult>,
     /// For each step, the evidence of erasures that were not verified or after which the data
     /// reappeared. An erasure whose response was lost is represented by a placeholder.
-    pub unproven: Vec<Vec<Evidence>>,
+    pub unverified: Vec<Vec<Evidence>>,
     /// What the batch shows about the target, or `None` if it stopped before any call completed.
-    pub finding: Option<TargetHealth>,
+    pub health: Option<TargetHealth>,
     /// The most recent failure of a whole call.
     pub failure: Option<TargetError>,
     /// Whether any call failed as a whole.
     pub any_failed: bool,
     /// Whether the lease expired during the batch.
-    pub lost: bool,
+    pub lease_lost: bool,
 }
 
 impl BatchOutcome {
     /// Classifies the failure for the circuit breaker.
     #[must_use]
-    pub fn fault(&self) -> BreakerFault {
+    pub fn breaker_fault(&self) -> BreakerFault {
         match &self.failure {
             Some(failure) if failure.reason == FailureReason::Credentials => BreakerFault::Credentials,
             _ => BreakerFault::Other,
@@ -69,142 +69,142 @@ impl BatchOutcome {
 }
 
 /// Erases and verifies a batch. `was_healthy` is whether the target worked when it was last tried.
-pub async fn erase_and_check(
+pub async fn erase_and_verify(
     connector: &dyn Connector,
-    lease: &Lease,
+    lease: &LocalLease,
     stop: &CancellationToken,
-    people: &[PersonStep],
-    worked: bool,
-    metrics: OfTarget<'_>,
+    steps: &[ErasureStep],
+    was_healthy: bool,
+    metrics: TargetMetrics<'_>,
 ) -> BatchOutcome {
     // Steps that have failed before run last, in a separate call.
-    let (mut order, suspects): (Vec<usize>, Vec<usize>) = people
+    let (mut order, suspects): (Vec<usize>, Vec<usize>) = steps
         .iter()
         .enumerate()
         .map(|(i, _)| i)
-        .partition(|i| people.get(*i).is_some_and(|p| p.failures == 0));
-    let clean = order.len();
+        .partition(|i| steps.get(*i).is_some_and(|p| p.failures == 0));
+    let first_suspect = order.len();
     order.extend(suspects);
 
-    let mut batch = Batch {
+    let mut batch = BatchExecution {
         connector,
         lease,
-        people,
+        steps,
         metrics,
-        seen: vec![None; people.len()],
-        failures: vec![None; people.len()],
-        unproven: vec![Vec::new(); people.len()],
-        erased: Vec::new(),
+        results: vec![None; steps.len()],
+        failures: vec![None; steps.len()],
+        unverified: vec![Vec::new(); steps.len()],
+        pending_evidence: Vec::new(),
     };
-    let mut search = CulpritSearch::new(order.len(), clean);
-    let (mut failure, mut lost, mut tried) = (None, false, false);
+    let mut bisector = BatchBisector::new(order.len(), first_suspect);
+    let (mut failure, mut lease_lost, mut any_call_completed) = (None, false, false);
     while !stop.is_cancelled()
-        && let Some(part) = search.next_part()
+        && let Some(part) = bisector.next_part()
     {
         let indices = order.get(part.clone()).unwrap_or_default();
-        match batch.call(indices).await {
-            Err(LeaseEnded) => {
-                lost = true;
+        match batch.run_part(indices).await {
+            Err(LeaseExpiredError) => {
+                lease_lost = true;
                 break;
             }
-            Ok(Ok(Call::Answered)) => search.answered(part),
-            Ok(Ok(Call::ForNobody)) => search.skipped(part),
-            Ok(Ok(Call::EachFailed(why))) => {
-                search.failed_each(part);
-                failure = Some(why);
+            Ok(Ok(CallOutcome::Succeeded)) => bisector.record_success(part),
+            Ok(Ok(CallOutcome::Skipped)) => bisector.record_skipped(part),
+            Ok(Ok(CallOutcome::EachFailed(error))) => {
+                bisector.record_individual_failures(part);
+                failure = Some(error);
             }
-            Ok(Err(why)) => {
-                debug!(request = %batch.requests(indices), %why, "call to the target failed");
+            Ok(Err(error)) => {
+                debug!(request = %batch.request_ids(indices), why = %error, "call to the target failed");
                 for i in indices {
-                    batch.blame(*i, why.clone());
+                    batch.record_failure(*i, error.clone());
                 }
-                search.failed(part, scope(why.reason));
-                failure = Some(why);
+                bisector.record_call_failure(part, failure_scope(error.reason));
+                failure = Some(error);
             }
         }
-        tried = true;
+        any_call_completed = true;
     }
 
-    let any_failed = search.any_failed();
+    let any_failed = bisector.any_failed();
     let failures: Vec<u32> = order
         .iter()
-        .map(|i| people.get(*i).map_or(0, |p| p.failures))
+        .map(|i| steps.get(*i).map_or(0, |p| p.failures))
         .collect();
-    let (fates, finding) = search.conclude(worked, &failures);
-    for (i, fate) in order.iter().zip(fates) {
-        batch.judge(*i, fate);
+    let (verdicts, health) = bisector.finish(was_healthy, &failures);
+    for (i, verdict) in order.iter().zip(verdicts) {
+        batch.apply_verdict(*i, verdict);
     }
     BatchOutcome {
-        seen: batch
-            .seen
+        results: batch
+            .results
             .into_iter()
-            .map(|seen| seen.unwrap_or(ProbeResult::Untouched))
+            .map(|result| result.unwrap_or(ErasureResult::NotAttempted))
             .collect(),
-        unproven: batch.unproven,
-        finding: tried.then_some(finding),
+        unverified: batch.unverified,
+        health: any_call_completed.then_some(health),
         failure,
         any_failed,
-        lost,
+        lease_lost,
     }
 }
 
 /// The per-step state of a batch in progress.
-struct Batch<'a> {
+struct BatchExecution<'a> {
     connector: &'a dyn Connector,
-    lease: &'a Lease,
-    people: &'a [PersonStep],
-    metrics: OfTarget<'a>,
-    seen: Vec<Option<ProbeResult>>,
+    lease: &'a LocalLease,
+    steps: &'a [ErasureStep],
+    metrics: TargetMetrics<'a>,
+    results: Vec<Option<ErasureResult>>,
     /// For each step, the error of the last failed call that included it.
     failures: Vec<Option<TargetError>>,
-    unproven: Vec<Vec<Evidence>>,
+    unverified: Vec<Vec<Evidence>>,
     /// The erasure evidence of the current call. If the call fails, this is the only record that
     /// the subject had data.
-    erased: Vec<(usize, Evidence)>,
+    pending_evidence: Vec<(usize, Evidence)>,
 }
 
-impl<'a> Batch<'a> {
+impl<'a> BatchExecution<'a> {
     /// Executes one part of the batch. The outer error means that the lease expired, and the inner
     /// error that the call failed as a whole.
-    async fn call(&mut self, indices: &[usize]) -> Result<Result<Call, TargetError>, LeaseEnded> {
-        let called = self.call_each(indices).await;
-        let erased = std::mem::take(&mut self.erased);
-        if !matches!(called, Ok(Ok(_))) {
+    async fn run_part(&mut self, indices: &[usize]) -> Result<Result<CallOutcome, TargetError>, LeaseExpiredError> {
+        let result = self.erase_and_probe(indices).await;
+        let erased = std::mem::take(&mut self.pending_evidence);
+        if !matches!(result, Ok(Ok(_))) {
             for (i, erased) in erased {
-                self.keep(i, erased);
+                self.save_unverified(i, erased);
             }
         }
-        called
+        result
     }
 
     /// Probes the settling steps. Then erases the other steps and those whose data reappeared, and
     /// probes them.
-    async fn call_each(&mut self, indices: &[usize]) -> Result<Result<Call, TargetError>, LeaseEnded> {
-        let settling = |i: &usize| self.people.get(*i).is_some_and(|p| p.settling);
-        let (second, mut rest): (Vec<usize>, Vec<usize>) =
-            indices.iter().partition(|i| settling(i));
-        let mut answers = Answers::default();
-        if !second.is_empty() {
-            let before: Vec<Evidence> = second
+    async fn erase_and_probe(&mut self, indices: &[usize]) -> Result<Result<CallOutcome, TargetError>, LeaseExpiredError> {
+        let is_settling = |i: &usize| self.steps.get(*i).is_some_and(|p| p.settling);
+        let (settling, mut to_erase): (Vec<usize>, Vec<usize>) =
+            indices.iter().partition(|i| is_settling(i));
+        let mut call_results = CallResults::default();
+        if !settling.is_empty() {
+            let prior_erasures: Vec<Evidence> = settling
                 .iter()
                 .map(|i| {
-                    self.people
+                    self.steps
                         .get(*i)
-                        .map_or_else(Evidence::default, |p| last_erasure(&p.before))
+                        .map_or_else(Evidence::default, |p| last_erasure(&p.prior_evidence))
                 })
                 .collect();
-            match self.probe(&second, &before).await? {
-                Err(failure) if proves_nothing(&failure) => rest.extend(second),
+            match self.probe(&settling, &prior_erasures).await? {
+                Err(failure) if requires_new_erasure(&failure) => to_erase.extend(settling),
                 Err(failure) => return Ok(Err(failure)),
-                Ok(answer) => {
-                    for (i, presence) in second.into_iter().zip(answer) {
+                Ok(response) => {
+                    for (i, presence) in settling.into_iter().zip(response) {
                         match presence {
-                            Err(failure) if proves_nothing(&failure) => rest.push(i),
+                            Err(failure) if requires_new_erasure(&failure) => to_erase.push(i),
                             Ok(Presence::Present) => {
-                                self.metrics.resurrected();
-                                rest.push(i);
+                                self.metrics.record_resurrection();
+                                to_erase.push(i);
                             }
-                            other => answers.take(i, None, other),
+                            other => call_results.record_presence(i, None, other),
                         }
                     }
                 }
@@ -212,116 +212,116 @@ impl<'a> Batch<'a> {
         }
         // Data that is still present after the erasure is erased once more immediately, because a
         // concurrent writer may have recreated it.
-        for last in [false, true] {
-            if rest.is_empty() {
+        for is_last_round in [false, true] {
+            if to_erase.is_empty() {
                 break;
             }
-            let erased = match self.erase(&rest).await? {
+            let erased = match self.erase(&to_erase).await? {
                 Err(failure) => return Ok(Err(failure)),
-                Ok(answer) => answer,
+                Ok(response) => response,
             };
-            let (mut gone, mut evidence) = (Vec::new(), Vec::new());
-            for (i, erased) in rest.drain(..).zip(erased) {
+            let (mut to_probe, mut evidence) = (Vec::new(), Vec::new());
+            for (i, erased) in to_erase.drain(..).zip(erased) {
                 match erased {
                     Ok(erased) => {
-                        self.erased.push((i, erased.clone()));
-                        gone.push(i);
+                        self.pending_evidence.push((i, erased.clone()));
+                        to_probe.push(i);
                         evidence.push(erased);
                     }
-                    Err(failure) => answers.fail(i, failure),
+                    Err(failure) => call_results.record_failure(i, failure),
                 }
             }
-            if gone.is_empty() {
+            if to_probe.is_empty() {
                 break;
             }
-            let presences = match self.probe(&gone, &evidence).await? {
+            let presences = match self.probe(&to_probe, &evidence).await? {
                 Err(failure) => {
-                    for (i, erased) in gone.iter().zip(evidence) {
-                        self.keep(*i, erased);
+                    for (i, erased) in to_probe.iter().zip(evidence) {
+                        self.save_unverified(*i, erased);
                     }
-                    if !last && proves_nothing(&failure) {
-                        rest = gone;
+                    if !is_last_round && requires_new_erasure(&failure) {
+                        to_erase = to_probe;
                         continue;
                     }
                     return Ok(Err(failure));
                 }
-                Ok(answer) => answer,
+                Ok(response) => response,
             };
-            for ((i, erased), presence) in gone.into_iter().zip(evidence).zip(presences) {
+            for ((i, erased), presence) in to_probe.into_iter().zip(evidence).zip(presences) {
                 match presence {
                     Err(failure) => {
-                        self.keep(i, erased);
-                        if !last && proves_nothing(&failure) {
-                            rest.push(i);
+                        self.save_unverified(i, erased);
+                        if !is_last_round && requires_new_erasure(&failure) {
+                            to_erase.push(i);
                         } else {
-                            answers.fail(i, failure);
+                            call_results.record_failure(i, failure);
                         }
                     }
                     Ok(Presence::Present) => {
-                        self.keep(i, erased);
-                        self.metrics.resurrected();
-                        if last {
-                            let words = "the data subject's data is still present after two erasures; check whether an application is \
+                        self.save_unverified(i, erased);
+                        self.metrics.record_resurrection();
+                        if is_last_round {
+                            let message = "the data subject's data is still present after two erasures; check whether an application is \
                                  writing it back";
-                            answers.fail(i, TargetError::new(FailureReason::StillThere, words));
+                            call_results.record_failure(i, TargetError::new(FailureReason::StillThere, message));
                         } else {
-                            rest.push(i);
+                            to_erase.push(i);
                         }
                     }
-                    absent => answers.take(i, Some(erased), absent),
+                    absent => call_results.record_presence(i, Some(erased), absent),
                 }
             }
         }
-        if let Some(failure) = answers.away(indices.len()) {
+        if let Some(failure) = call_results.target_wide_failure(indices.len()) {
             return Ok(Err(failure));
         }
-        let call = answers.call();
-        let undecided = matches!(call, Call::EachFailed(_));
-        for (i, answer) in answers.all {
-            let seen = match answer {
-                Ok(seen) => seen,
+        let call_outcome = call_results.outcome();
+        let blame_undecided = matches!(call_outcome, CallOutcome::EachFailed(_));
+        for (i, response) in call_results.entries {
+            let step_result = match response {
+                Ok(step_result) => step_result,
                 // Whether the subject or the target is at fault is known only at the end of the
                 // batch.
-                Err(failure) if undecided && !of_person(&failure) => {
-                    self.blame(i, failure);
+                Err(failure) if blame_undecided && !is_request_fault(&failure) => {
+                    self.record_failure(i, failure);
                     continue;
                 }
                 Err(failure) => {
-                    self.metrics.error(failure.reason);
-                    if scope(failure.reason) == Scope::Target {
+                    self.metrics.record_step_failure(failure.reason);
+                    if failure_scope(failure.reason) == FailureScope::Target {
                         // Other subjects in the same call did not fail this way, so the connection
                         // probably broke partway through.
-                        ProbeResult::Tried(failure)
+                        ErasureResult::TargetFailed(failure)
                     } else {
-                        self.step_failed(i, failure)
+                        self.fail_step(i, failure)
                     }
                 }
             };
-            if let Some(place) = self.seen.get_mut(i) {
-                *place = Some(seen);
+            if let Some(slot) = self.results.get_mut(i) {
+                *slot = Some(step_result);
             }
         }
-        Ok(Ok(call))
+        Ok(Ok(call_outcome))
     }
 
-    fn requests(&self, indices: &[usize]) -> Requests<impl Iterator<Item = Uuid> + Clone> {
-        let people = indices.iter().filter_map(|i| self.people.get(*i));
-        Requests(people.map(|person| person.request))
+    fn request_ids(&self, indices: &[usize]) -> RequestIds<impl Iterator<Item = Uuid> + Clone> {
+        let steps = indices.iter().filter_map(|i| self.steps.get(*i));
+        RequestIds(steps.map(|step| step.request))
     }
 
     /// Logs a failure that is attributed to the step rather than to the target.
-    fn step_failed(&self, i: usize, why: TargetError) -> ProbeResult {
-        let request = self.requests(&[i]).to_string();
-        warn!(request, reason = why.reason.as_str(), detail = %why.detail, "step failed");
-        ProbeResult::Failed(why)
+    fn fail_step(&self, i: usize, failure: TargetError) -> ErasureResult {
+        let request = self.request_ids(&[i]).to_string();
+        warn!(request, reason = failure.reason.as_str(), detail = %failure.detail, "step failed");
+        ErasureResult::Failed(failure)
     }
 
     fn subjects(&self, indices: &[usize]) -> Vec<Subject<'a>> {
         indices
             .iter()
-            .filter_map(|i| self.people.get(*i))
-            .map(|person| Subject {
-                identifiers: &person.identifiers,
+            .filter_map(|i| self.steps.get(*i))
+            .map(|step| Subject {
+                identifiers: &step.identifiers,
             })
             .collect()
     }
@@ -329,170 +329,170 @@ impl<'a> Batch<'a> {
     async fn erase(
         &mut self,
         indices: &[usize],
-    ) -> Result<Result<SubjectResults<Evidence>, TargetError>, LeaseEnded> {
+    ) -> Result<Result<SubjectResults<Evidence>, TargetError>, LeaseExpiredError> {
         let subjects = self.subjects(indices);
-        let mut begun = false;
+        let mut started = false;
         let call = async {
-            begun = true;
-            tokio::time::timeout(CALL, self.connector.erase(&subjects)).await
+            started = true;
+            tokio::time::timeout(CONNECTOR_CALL_TIMEOUT, self.connector.erase(&subjects)).await
         };
-        let answer = while_held(self.lease, call).await;
-        let answer = answer.map(|answer| whole(answer, indices.len()));
+        let response = while_held(self.lease, call).await;
+        let response = response.map(|response| require_complete_response(response, indices.len()));
         // Record erasures whose response was lost. The next attempt may find nothing, and must not
         // report that there never was any data.
         for (nth, i) in indices.iter().enumerate() {
-            let lost = match &answer {
-                Err(LeaseEnded) => begun,
+            let response_lost = match &response {
+                Err(LeaseExpiredError) => started,
                 Ok(Err(failure)) => failure.maybe_applied,
-                Ok(Ok(each)) => {
-                    let failure = each.get(nth).and_then(|one| one.as_ref().err());
+                Ok(Ok(results)) => {
+                    let failure = results.get(nth).and_then(|result| result.as_ref().err());
                     failure.is_some_and(|failure| failure.maybe_applied)
                 }
             };
-            if lost {
-                self.keep(*i, unanswered());
+            if response_lost {
+                self.save_unverified(*i, lost_response_evidence());
             }
         }
-        answer
+        response
     }
 
     async fn probe(
         &self,
         indices: &[usize],
         erased: &[Evidence],
-    ) -> Result<Result<SubjectResults<Presence>, TargetError>, LeaseEnded> {
+    ) -> Result<Result<SubjectResults<Presence>, TargetError>, LeaseExpiredError> {
         let subjects = self.subjects(indices);
-        let call = tokio::time::timeout(CALL, self.connector.probe(&subjects, erased));
-        let answer = whole(while_held(self.lease, call).await?, indices.len());
-        match &answer {
-            Err(_) => self.metrics.probe_failed(),
-            Ok(answer) => {
-                for _ in answer.iter().filter(|one| one.is_err()) {
-                    self.metrics.probe_failed();
+        let call = tokio::time::timeout(CONNECTOR_CALL_TIMEOUT, self.connector.probe(&subjects, erased));
+        let response = require_complete_response(while_held(self.lease, call).await?, indices.len());
+        match &response {
+            Err(_) => self.metrics.record_probe_failure(),
+            Ok(response) => {
+                for _ in response.iter().filter(|result| result.is_err()) {
+                    self.metrics.record_probe_failure();
                 }
             }
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Saves the evidence of an unverified erasure. The next erasure will find nothing, and would
     /// otherwise report that there never was any data.
-    fn keep(&mut self, i: usize, erased: Evidence) {
-        self.erased.retain(|(of, kept)| *of != i || *kept != erased);
-        if let Some(all) = self.unproven.get_mut(i) {
-            all.push(erased);
+    fn save_unverified(&mut self, i: usize, erased: Evidence) {
+        self.pending_evidence.retain(|(index, pending)| *index != i || *pending != erased);
+        if let Some(saved) = self.unverified.get_mut(i) {
+            saved.push(erased);
         }
     }
 
-    fn blame(&mut self, i: usize, failure: TargetError) {
-        if let Some(place) = self.failures.get_mut(i) {
-            *place = Some(failure);
+    fn record_failure(&mut self, i: usize, failure: TargetError) {
+        if let Some(slot) = self.failures.get_mut(i) {
+            *slot = Some(failure);
         }
     }
 
     /// Sets the result of step `i` from the bisection's verdict, unless the step already has a
     /// result.
-    fn judge(&mut self, i: usize, fate: Fate) {
-        if self.seen.get(i).is_some_and(Option::is_some) {
+    fn apply_verdict(&mut self, i: usize, verdict: SubjectVerdict) {
+        if self.results.get(i).is_some_and(Option::is_some) {
             return;
         }
         let failure = self.failures.get_mut(i).and_then(Option::take);
         if let Some(failure) = &failure {
-            self.metrics.error(failure.reason);
+            self.metrics.record_step_failure(failure.reason);
         }
-        let unheard = |reason| TargetError::new(reason, "the target did not respond");
-        let seen = match fate {
-            Fate::Answered => return,
-            Fate::Untouched => ProbeResult::Untouched,
-            Fate::Tried => {
-                ProbeResult::Tried(failure.unwrap_or_else(|| unheard(FailureReason::Unreachable)))
+        let no_response = |reason| TargetError::new(reason, "the target did not respond");
+        let result = match verdict {
+            SubjectVerdict::Processed => return,
+            SubjectVerdict::NotAttempted => ErasureResult::NotAttempted,
+            SubjectVerdict::Inconclusive => {
+                ErasureResult::TargetFailed(failure.unwrap_or_else(|| no_response(FailureReason::Unreachable)))
             }
-            Fate::Guilty => {
-                self.step_failed(i, failure.unwrap_or_else(|| unheard(FailureReason::Protocol)))
+            SubjectVerdict::AtFault => {
+                self.fail_step(i, failure.unwrap_or_else(|| no_response(FailureReason::Protocol)))
             }
         };
-        if let Some(place) = self.seen.get_mut(i) {
-            *place = Some(seen);
+        if let Some(slot) = self.results.get_mut(i) {
+            *slot = Some(result);
         }
     }
 }
 
 /// Converts a timeout, or a response without exactly one result per subject, to a failure of the
 /// whole call.
-fn whole<T>(
-    answer: Result<Result<SubjectResults<T>, TargetError>, tokio::time::error::Elapsed>,
-    people: usize,
+fn require_complete_response<T>(
+    response: Result<Result<SubjectResults<T>, TargetError>, tokio::time::error::Elapsed>,
+    expected: usize,
 ) -> Result<SubjectResults<T>, TargetError> {
-    let Ok(answer) = answer else {
-        let words = format!(
+    let Ok(response) = response else {
+        let message = format!(
             "timed out after {}s waiting for the target to respond",
-            CALL.as_secs()
+            CONNECTOR_CALL_TIMEOUT.as_secs()
         );
-        return Err(TargetError::new(FailureReason::Unreachable, words).mark_maybe_applied());
+        return Err(TargetError::new(FailureReason::Unreachable, message).mark_maybe_applied());
     };
-    let answer = answer?;
-    if answer.len() == people {
-        Ok(answer)
+    let response = response?;
+    if response.len() == expected {
+        Ok(response)
     } else {
-        let words = format!(
-            "the connector returned {} results for {people} data subjects",
-            answer.len()
+        let message = format!(
+            "the connector returned {} results for {expected} data subjects",
+            response.len()
         );
-        Err(TargetError::new(FailureReason::Protocol, words).mark_maybe_applied())
+        Err(TargetError::new(FailureReason::Protocol, message).mark_maybe_applied())
     }
 }
 
 /// The outcome of a call that returned per-subject results.
-enum Call {
+enum CallOutcome {
     /// At least one subject succeeded.
-    Answered,
+    Succeeded,
     /// Every subject failed individually.
     EachFailed(TargetError),
     /// No subject reached the target.
-    ForNobody,
+    Skipped,
 }
 
 /// Returns whether the erasure must be repeated before a probe can verify it. The probe reached a
 /// different server process than the erasure did, and that process may have started from older
 /// data. Retrying only the probe would block the step forever.
-fn proves_nothing(failure: &TargetError) -> bool {
+fn requires_new_erasure(failure: &TargetError) -> bool {
     failure.reason == FailureReason::Protocol
 }
 
 /// Returns whether the request itself causes the failure, regardless of the target's health.
-fn of_person(failure: &TargetError) -> bool {
+fn is_request_fault(failure: &TargetError) -> bool {
     failure.reason == FailureReason::Identifier
 }
 
 /// The per-subject results of one call, with each subject's index in the batch.
 #[derive(Default)]
-struct Answers {
-    all: Vec<(usize, Result<ProbeResult, TargetError>)>,
+struct CallResults {
+    entries: Vec<(usize, Result<ErasureResult, TargetError>)>,
 }
 
-impl Answers {
-    fn take(&mut self, i: usize, erased: Option<Evidence>, presence: Result<Presence, TargetError>) {
+impl CallResults {
+    fn record_presence(&mut self, i: usize, erased: Option<Evidence>, presence: Result<Presence, TargetError>) {
         match presence {
             Ok(Presence::Absent { evidence, residue_until: bounded }) => {
-                let seen = ProbeResult::Gone {
+                let result = ErasureResult::Absent {
                     erased,
                     probed: evidence,
-                    bounded,
-                    again: None,
+                    residue_until: bounded,
+                    recheck_after: None,
                 };
-                self.all.push((i, Ok(seen)));
+                self.entries.push((i, Ok(result)));
             }
             Ok(Presence::NotDurable { evidence, retry_after: again }) => {
-                let seen = ProbeResult::Gone {
+                let result = ErasureResult::Absent {
                     erased,
                     probed: evidence,
-                    bounded: None,
-                    again: Some(again),
+                    residue_until: None,
+                    recheck_after: Some(again),
                 };
-                self.all.push((i, Ok(seen)));
+                self.entries.push((i, Ok(result)));
             }
             Ok(Presence::Present) => {
-                self.fail(
+                self.record_failure(
                     i,
                     TargetError::new(
                         FailureReason::StillThere,
@@ -500,39 +500,39 @@ impl Answers {
                     ),
                 );
             }
-            Err(failure) => self.fail(i, failure),
+            Err(failure) => self.record_failure(i, failure),
         }
     }
 
-    fn fail(&mut self, i: usize, failure: TargetError) {
-        self.all.push((i, Err(failure)));
+    fn record_failure(&mut self, i: usize, failure: TargetError) {
+        self.entries.push((i, Err(failure)));
     }
 
     /// Summarizes the call. Invalid requests are ignored, because they never reached the target.
-    fn call(&self) -> Call {
-        let asked = || {
-            let all = self.all.iter().map(|(_, answer)| answer);
-            all.filter(|answer| !answer.as_ref().is_err_and(of_person))
+    fn outcome(&self) -> CallOutcome {
+        let attempted = || {
+            let results = self.entries.iter().map(|(_, response)| response);
+            results.filter(|response| !response.as_ref().is_err_and(is_request_fault))
         };
-        let last = asked()
-            .filter_map(|answer| answer.as_ref().err())
+        let last_failure = attempted()
+            .filter_map(|response| response.as_ref().err())
             .next_back();
-        match last {
-            Some(failure) if asked().all(Result::is_err) => Call::EachFailed(failure.clone()),
-            None if asked().next().is_none() => Call::ForNobody,
-            _ => Call::Answered,
+        match last_failure {
+            Some(failure) if attempted().all(Result::is_err) => CallOutcome::EachFailed(failure.clone()),
+            None if attempted().next().is_none() => CallOutcome::Skipped,
+            _ => CallOutcome::Succeeded,
         }
     }
 
     /// Returns a failure if all `subject_count` subjects failed for a reason that only the target
     /// can cause.
-    fn away(&self, people: usize) -> Option<TargetError> {
+    fn target_wide_failure(&self, subject_count: usize) -> Option<TargetError> {
         let mut failures = self
-            .all
+            .entries
             .iter()
-            .filter_map(|(_, answer)| answer.as_ref().err());
-        let targets = |f: &&TargetError| scope(f.reason) == Scope::Target;
-        (failures.clone().filter(targets).count() == people && people > 0)
+            .filter_map(|(_, response)| response.as_ref().err());
+        let is_target_wide = |f: &&TargetError| failure_scope(f.reason) == FailureScope::Target;
+        (failures.clone().filter(is_target_wide).count() == subject_count && subject_count > 0)
             .then(|| failures.next().cloned())
             .flatten()
     }

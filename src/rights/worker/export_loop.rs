@@ -11,18 +11,18 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument as _, debug, info, warn};
 
 use super::backoff;
-use super::breaker::{PROBE_CREDENTIALS, PROBE_UNREACHABLE};
-use super::clock::Moment;
-use super::lease::{self, Lease, while_held};
-use super::metrics::{Metrics, OfTarget};
-use super::open_request::{open_request, unreadable};
-use super::pace::Pace;
-use super::piece_writer::PieceWriter;
-use super::renewal::{self, LEDGER_AGAIN};
-use super::results::{self, claimed_at, conclude, finish, tell_pace};
-use super::rules::{Looked, first_look};
-use super::step_outcome::{StepOutcome, database_time};
-use super::wakeups::Wakeups;
+use super::breaker::{MAX_LOGIN_RETRY_INTERVAL, MAX_PROBE_INTERVAL};
+use super::clock::BootInstant;
+use super::lease::{self, LocalLease, while_held};
+use super::metrics::{Metrics, TargetMetrics};
+use super::open_request::{decrypt_identifiers, decryption_failure};
+use super::pace::BatchStatsRecorder;
+use super::piece_writer::ChunkWriter;
+use super::renewal::{self, LEDGER_RETRY_DELAY};
+use super::results::{self, claimed_at, build_step_report, report_results, report_stats};
+use super::rules::{RulesChecked, wait_for_first_check};
+use super::step_outcome::{StepOutcome, estimate_database_time};
+use super::wakeups::WakeupReceiver;
 use crate::log_fields::batch_span;
 use domicile_connectors::{Connector, TargetError, FailureReason, Subject};
 use domicile_ledger::model::{PrivacyRequestKind, FinalOutcome};
@@ -32,11 +32,11 @@ use domicile_ledger::{ClaimedStep, Ledger, LedgerError};
 
 /// Minimum interval after an empty claim, regardless of notifications. Most notifications are for
 /// erasure requests.
-const LEAST: Duration = Duration::from_millis(250);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Poll interval without notifications. None is sent when another worker dies.
-const MOST: Duration = Duration::from_secs(5);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// A backstop for connectors that fail to enforce their own timeouts.
-const CALL: Duration = Duration::from_secs(3_600);
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// The export loop of one target.
 pub struct ExportLoop {
@@ -46,27 +46,27 @@ pub struct ExportLoop {
     pub worker: Arc<str>,
     pub ledger: Ledger,
     /// Limits concurrent chunk writes to the ledger across all export loops.
-    pub room: Arc<Semaphore>,
+    pub chunk_write_permits: Arc<Semaphore>,
     pub connector: Box<dyn Connector>,
     /// The [digest](Target::rules_digest) of the target's rules, which is recorded with each
     /// export.
-    pub rules: Arc<str>,
+    pub rules_digest: Arc<str>,
     pub keys: Keyring,
     pub metrics: Arc<Metrics>,
-    pub wakeups: Wakeups,
-    pub looked: Looked,
+    pub wakeups: WakeupReceiver,
+    pub rules_checked: RulesChecked,
     pub stop: CancellationToken,
 }
 
 /// The reason why an export did not complete.
-enum Trouble {
+enum ExportError {
     /// The step's lease was lost, so the export must restart. This does not count as a failure.
-    Lost,
+    LeaseLost,
     /// The target or the request caused a failure.
     Failed(TargetError),
 }
 
-impl From<TargetError> for Trouble {
+impl From<TargetError> for ExportError {
     fn from(failure: TargetError) -> Self {
         Self::Failed(failure)
     }
@@ -76,156 +76,156 @@ impl ExportLoop {
     /// Claims and executes export steps until `stop` is canceled. An export in progress gets a
     /// grace period to finish.
     pub async fn run(mut self) {
-        let mut pace = Pace::default();
+        let mut stats = BatchStatsRecorder::default();
         // Exports report their timing under a separate name, because they take longer than erasures
         // in the same target.
-        let work = format!("{}/exports", self.target.name);
-        first_look(self.looked.clone(), &self.stop).await;
+        let stats_key = format!("{}/exports", self.target.name);
+        wait_for_first_check(self.rules_checked.clone(), &self.stop).await;
         while !self.stop.is_cancelled() {
-            let sent = Moment::now();
+            let claim_sent_at = BootInstant::now();
             let claim = self.ledger.claim_export(
                 &self.target.name,
                 &self.region,
                 &self.worker,
-                lease::LENGTH,
+                lease::LEASE_DURATION,
             );
             match claim.await {
                 Ok(Some(step)) => {
                     let span = batch_span(std::iter::once(step.step.request));
-                    let carrying_out = self.carry_out(step, sent, &mut pace);
-                    carrying_out.instrument(span).await;
-                    let spent = pace.take(Moment::now());
-                    tell_pace(&self.ledger, &work, &self.region, spent).await;
+                    let execution = self.execute_step(step, claim_sent_at, &mut stats);
+                    execution.instrument(span).await;
+                    let sample = stats.take_if_due(BootInstant::now());
+                    report_stats(&self.ledger, &stats_key, &self.region, sample).await;
                 }
-                Ok(None) => self.await_work().await,
+                Ok(None) => self.wait_for_work().await,
                 Err(error) => {
                     debug!(%error, "failed to claim an export step");
-                    let pause = backoff::pick(LEDGER_AGAIN, &mut rand::rng());
-                    self.sleep(pause).await;
+                    let delay = backoff::random_delay(LEDGER_RETRY_DELAY, &mut rand::rng());
+                    self.sleep(delay).await;
                 }
             }
         }
     }
 
-    async fn await_work(&mut self) {
-        self.sleep(LEAST).await;
-        let most = MOST.mul_f64(0.75 + rand::random::<f64>() / 2.0);
+    async fn wait_for_work(&mut self) {
+        self.sleep(MIN_POLL_INTERVAL).await;
+        let poll_interval = IDLE_POLL_INTERVAL.mul_f64(0.75 + rand::random::<f64>() / 2.0);
         tokio::select! {
             () = self.stop.cancelled() => {}
-            () = self.wakeups.next() => {}
-            () = tokio::time::sleep(most) => {}
+            () = self.wakeups.notified() => {}
+            () = tokio::time::sleep(poll_interval) => {}
         }
     }
 
-    async fn sleep(&self, pause: Duration) {
+    async fn sleep(&self, delay: Duration) {
         tokio::select! {
             () = self.stop.cancelled() => {}
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(delay) => {}
         }
     }
 
     /// Exports one data subject while renewing the lease, and records the result in the ledger.
-    async fn carry_out(&self, step: ClaimedStep, sent: Moment, pace: &mut Pace) {
-        let metrics = self.metrics.of(&self.target, &self.region);
-        metrics.claimed(1);
-        let lease = Lease::new(sent);
-        let held = renewal::leases(std::slice::from_ref(&step));
+    async fn execute_step(&self, step: ClaimedStep, claim_sent_at: BootInstant, stats: &mut BatchStatsRecorder) {
+        let metrics = self.metrics.for_target(&self.target, &self.region);
+        metrics.record_claim(1);
+        let lease = LocalLease::new(claim_sent_at);
+        let held_leases = renewal::step_leases(std::slice::from_ref(&step));
         // Boxed because the future, which contains the chunk writer, is large.
         let exporting = Box::pin(self.export(&step, metrics));
-        let ended = tokio::select! {
-            ended = while_held(&lease, exporting) => ended,
-            never = renewal::keep(&self.ledger, &lease, &held, metrics) => match never {},
-            never = renewal::give_up_when_stopped(&lease, &self.stop) => match never {},
+        let result = tokio::select! {
+            result = while_held(&lease, exporting) => result,
+            never = renewal::keep_renewing(&self.ledger, &lease, &held_leases, metrics) => match never {},
+            never = renewal::abandon_on_shutdown(&lease, &self.stop) => match never {},
         };
-        let took = Moment::now().since(sent);
-        let outcome = match ended {
+        let elapsed = BootInstant::now().duration_since(claim_sent_at);
+        let outcome = match result {
             Ok(Ok(())) => {
                 info!("export completed");
-                metrics.task(took, "exported");
-                pace.took(1, took);
-                pace.ended(step.submitted_at, claimed_at(&step));
+                metrics.observe_batch(elapsed, "exported");
+                stats.record_batch(1, elapsed);
+                stats.record_completion(step.submitted_at, claimed_at(&step));
                 return;
             }
             // Release the step, in case this worker still holds it in the ledger.
-            Err(lease::LeaseEnded) => {
-                metrics.lease_lost();
-                StepOutcome::Back
+            Err(lease::LeaseExpiredError) => {
+                metrics.record_lease_loss();
+                StepOutcome::Release
             }
-            Ok(Err(Trouble::Lost)) => StepOutcome::Back,
-            Ok(Err(Trouble::Failed(failure))) => {
-                metrics.error(failure.reason);
+            Ok(Err(ExportError::LeaseLost)) => StepOutcome::Release,
+            Ok(Err(ExportError::Failed(failure))) => {
+                metrics.record_step_failure(failure.reason);
                 warn!(reason = failure.reason.as_str(), detail = %failure.detail, "export failed");
                 StepOutcome::Retry(failure)
             }
         };
-        let pause = match &outcome {
+        let delay = match &outcome {
             // One failed login for each waiting request could lock the account.
-            StepOutcome::Retry(why) if why.reason == FailureReason::Credentials => PROBE_CREDENTIALS,
-            StepOutcome::Retry(why) if why.reason.is_target_wide() => PROBE_UNREACHABLE,
+            StepOutcome::Retry(failure) if failure.reason == FailureReason::Credentials => MAX_LOGIN_RETRY_INTERVAL,
+            StepOutcome::Retry(failure) if failure.reason.is_target_wide() => MAX_PROBE_INTERVAL,
             _ => Duration::ZERO,
         };
-        let now = database_time(claimed_at(&step), took);
-        let results = vec![conclude(&step, now, outcome, None)];
-        finish(&self.ledger, results::Batch { results, sent }, metrics).await;
-        self.sleep(pause).await;
+        let now = estimate_database_time(claimed_at(&step), elapsed);
+        let results = vec![build_step_report(&step, now, outcome, None)];
+        report_results(&self.ledger, results::BatchReport { results, claim_sent_at }, metrics).await;
+        self.sleep(delay).await;
     }
 
-    async fn export(&self, step: &ClaimedStep, metrics: OfTarget<'_>) -> Result<(), Trouble> {
-        let identifiers = open_request(&self.keys, step, PrivacyRequestKind::Access)?;
+    async fn export(&self, step: &ClaimedStep, metrics: TargetMetrics<'_>) -> Result<(), ExportError> {
+        let identifiers = decrypt_identifiers(&self.keys, step, PrivacyRequestKind::Access)?;
         let key = self
             .keys
             .chunk_key(step.step.request, step.key_epoch, &step.wrapped_key)
-            .map_err(|why| unreadable(step, &why))?;
-        let mut writer = PieceWriter::new(&self.ledger, &self.room, step, key);
+            .map_err(|error| decryption_failure(step, &error))?;
+        let mut writer = ChunkWriter::new(&self.ledger, &self.chunk_write_permits, step, key);
         let subject = Subject {
             identifiers: &identifiers,
         };
         let exported =
-            tokio::time::timeout(CALL, self.connector.export(subject, &mut writer)).await;
+            tokio::time::timeout(EXPORT_TIMEOUT, self.connector.export(subject, &mut writer)).await;
         let exported = exported.unwrap_or_else(|_| {
-            let words = "the export timed out after 1 hour";
-            Err(TargetError::new(FailureReason::Timeout, words))
+            let message = "the export timed out after 1 hour";
+            Err(TargetError::new(FailureReason::Timeout, message))
         });
-        let ended = match exported {
-            Ok(evidence) => writer.end().await.map(|pieces| (pieces, evidence)),
+        let result = match exported {
+            Ok(evidence) => writer.finish().await.map(|chunk_count| (chunk_count, evidence)),
             Err(failure) => Err(failure),
         };
-        let (pieces, evidence) = match ended {
-            Ok(ended) => ended,
-            Err(_) if writer.is_lost() => return Err(Trouble::Lost),
-            Err(failure) => return Err(Trouble::Failed(failure)),
+        let (chunk_count, evidence) = match result {
+            Ok(result) => result,
+            Err(_) if writer.is_lease_lost() => return Err(ExportError::LeaseLost),
+            Err(failure) => return Err(ExportError::Failed(failure)),
         };
         if evidence.0.is_empty() {
-            let words =
+            let message =
                 "the connector returned no evidence for the export; this is a bug in Domicile";
-            return Err(Trouble::Failed(TargetError::new(FailureReason::Protocol, words)));
+            return Err(ExportError::Failed(TargetError::new(FailureReason::Protocol, message)));
         }
         loop {
-            let told = self
+            let completion = self
                 .ledger
-                .complete_export(step.step, step.lease, pieces, &evidence, &self.rules);
-            match told.await {
+                .complete_export(step.step, step.lease, chunk_count, &evidence, &self.rules_digest);
+            match completion.await {
                 Ok(true) => {
-                    metrics.ended(&FinalOutcome::Exported, evidence.found());
+                    metrics.record_step_completed(&FinalOutcome::Exported, evidence.found());
                     return Ok(());
                 }
                 Ok(false) => {
-                    metrics.outdated(1);
-                    return Err(Trouble::Lost);
+                    metrics.record_outdated_results(1);
+                    return Err(ExportError::LeaseLost);
                 }
                 Err(LedgerError::Rejected(code)) => {
-                    metrics.ledger_error("deliver");
-                    let words = format!(
+                    metrics.record_ledger_error("deliver");
+                    let message = format!(
                         "failed to record the completed export: the ledger returned error {code}"
                     );
-                    return Err(Trouble::Failed(TargetError::new(FailureReason::Refused, words)));
+                    return Err(ExportError::Failed(TargetError::new(FailureReason::Refused, message)));
                 }
                 // Retry until the lease expires, which cancels this future.
                 Err(error) => {
-                    metrics.ledger_error("deliver");
+                    metrics.record_ledger_error("deliver");
                     debug!(%error, "failed to record the completed export in the ledger; retrying");
-                    let pause = backoff::pick(LEDGER_AGAIN, &mut rand::rng());
-                    tokio::time::sleep(pause).await;
+                    let delay = backoff::random_delay(LEDGER_RETRY_DELAY, &mut rand::rng());
+                    tokio::time::sleep(delay).await;
                 }
             }
         }

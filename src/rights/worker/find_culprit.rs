@@ -14,109 +14,109 @@ use std::ops::Range;
 
 /// What can have caused a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scope {
+pub enum FailureScope {
     /// Only the target.
     Target,
     /// The target or a single subject.
-    Either,
+    TargetOrSubject,
 }
 
 /// The result of the bisection for one subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum SubjectVerdict {
     /// The call returned a result for this subject.
-    Answered,
+    Processed,
     /// The failure is attributed to this subject.
-    Guilty,
+    AtFault,
     /// The subject failed individually, but no other subject succeeded.
-    Tried,
+    Inconclusive,
     /// The subject was not tried, or only together with others. Its step is released as if it had
     /// never been claimed.
-    Untouched,
+    NotAttempted,
 }
 
 /// What a batch shows about the target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TargetHealth {
     /// At least one subject succeeded.
-    Works,
+    Healthy,
     /// The target is failing as a whole.
-    Fails,
+    Unhealthy,
     /// No subject reached the target, or the only one that did had also failed before.
     Unknown,
 }
 
 /// Plans the calls for one batch and tracks their results.
 #[derive(Clone, Debug)]
-pub struct CulpritSearch {
-    fates: Vec<Fate>,
+pub struct BatchBisector {
+    verdicts: Vec<SubjectVerdict>,
     /// A stack of the parts that remain to be called.
     pending: Vec<Range<usize>>,
     /// The number of subjects that failed individually.
-    alone: u32,
-    failures: u32,
-    budget: u32,
-    works: bool,
+    individual_failures: u32,
+    failed_calls: u32,
+    max_failed_calls: u32,
+    any_succeeded: bool,
     /// A call failed for a reason that only the target can cause.
-    away: bool,
-    fails: bool,
+    target_at_fault: bool,
+    aborted: bool,
 }
 
-impl CulpritSearch {
+impl BatchBisector {
     /// Creates a bisector for `len` subjects. Those from index `first_suspect` on have failed
     /// before, so they are called separately, after the others.
     #[must_use]
-    pub fn new(len: usize, suspects: usize) -> Self {
-        let suspects = suspects.min(len);
-        let mut pending = vec![suspects..len, 0..suspects];
+    pub fn new(len: usize, first_suspect: usize) -> Self {
+        let first_suspect = first_suspect.min(len);
+        let mut pending = vec![first_suspect..len, 0..first_suspect];
         pending.retain(|part| !part.is_empty());
         Self {
-            fates: vec![Fate::Untouched; len],
+            verdicts: vec![SubjectVerdict::NotAttempted; len],
             pending,
-            alone: 0,
-            failures: 0,
+            individual_failures: 0,
+            failed_calls: 0,
             // Enough to isolate one poison item in a batch of this size, plus a margin.
-            budget: 2 * (usize::BITS - len.leading_zeros()) + 6,
-            works: false,
-            away: false,
-            fails: false,
+            max_failed_calls: 2 * (usize::BITS - len.leading_zeros()) + 6,
+            any_succeeded: false,
+            target_at_fault: false,
+            aborted: false,
         }
     }
 
     /// Returns the range of subjects to call next, or `None` if the batch is finished.
     pub fn next_part(&mut self) -> Option<Range<usize>> {
-        if self.fails || self.failures >= self.budget {
+        if self.aborted || self.failed_calls >= self.max_failed_calls {
             return None;
         }
         self.pending.pop()
     }
 
     /// Records that the call returned a result for each subject, and that at least one succeeded.
-    pub fn answered(&mut self, part: Range<usize>) {
-        self.works = true;
-        self.set(part, Fate::Answered);
+    pub fn record_success(&mut self, part: Range<usize>) {
+        self.any_succeeded = true;
+        self.set_verdicts(part, SubjectVerdict::Processed);
     }
 
     /// Records that no subject of the call reached the target, so the call shows nothing about its
     /// health.
-    pub fn skipped(&mut self, part: Range<usize>) {
-        self.set(part, Fate::Answered);
+    pub fn record_skipped(&mut self, part: Range<usize>) {
+        self.set_verdicts(part, SubjectVerdict::Processed);
     }
 
     /// Records that the call failed as a whole, and splits the part if a subject may be the cause.
-    pub fn failed(&mut self, part: Range<usize>, scope: Scope) {
-        self.failures = self.failures.saturating_add(1);
-        if scope == Scope::Target {
-            self.away = true;
-            self.fails = true;
+    pub fn record_call_failure(&mut self, part: Range<usize>, scope: FailureScope) {
+        self.failed_calls = self.failed_calls.saturating_add(1);
+        if scope == FailureScope::Target {
+            self.target_at_fault = true;
+            self.aborted = true;
             return;
         }
         let Range { start, end } = part;
         if end - start <= 1 {
-            self.set(part, Fate::Tried);
-            self.alone += 1;
-            self.fails = !self.works && self.alone >= 2;
-        } else if self.works {
+            self.set_verdicts(part, SubjectVerdict::Inconclusive);
+            self.individual_failures += 1;
+            self.aborted = !self.any_succeeded && self.individual_failures >= 2;
+        } else if self.any_succeeded {
             let middle = start + (end - start) / 2;
             self.pending.push(middle..end);
             self.pending.push(start..middle);
@@ -132,19 +132,19 @@ impl CulpritSearch {
     }
 
     /// Records that the call returned, but that every subject failed individually.
-    pub fn failed_each(&mut self, part: Range<usize>) {
-        self.failures = self.failures.saturating_add(1);
-        self.alone = self
-            .alone
+    pub fn record_individual_failures(&mut self, part: Range<usize>) {
+        self.failed_calls = self.failed_calls.saturating_add(1);
+        self.individual_failures = self
+            .individual_failures
             .saturating_add(u32::try_from(part.len()).unwrap_or(u32::MAX));
-        self.set(part, Fate::Tried);
-        self.fails = !self.works && self.alone >= 2;
+        self.set_verdicts(part, SubjectVerdict::Inconclusive);
+        self.aborted = !self.any_succeeded && self.individual_failures >= 2;
     }
 
     /// Returns whether any call failed.
     #[must_use]
     pub fn any_failed(&self) -> bool {
-        self.failures > 0
+        self.failed_calls > 0
     }
 
     /// Returns each subject's verdict in input order, and the target's health. `was_healthy` is
@@ -157,29 +157,29 @@ impl CulpritSearch {
     /// it is a known suspect next time. While the target is unhealthy, no failures are counted;
     /// otherwise, the steps would keep backing off long after it recovers.
     #[must_use]
-    pub fn conclude(self, worked: bool, before: &[u32]) -> (Vec<Fate>, TargetHealth) {
-        let blamed = self.works || (worked && !self.away);
-        let found = |fate: &Fate| match fate {
-            Fate::Tried if blamed => Fate::Guilty,
+    pub fn finish(self, was_healthy: bool, prior_failures: &[u32]) -> (Vec<SubjectVerdict>, TargetHealth) {
+        let blame_subjects = self.any_succeeded || (was_healthy && !self.target_at_fault);
+        let resolve = |verdict: &SubjectVerdict| match verdict {
+            SubjectVerdict::Inconclusive if blame_subjects => SubjectVerdict::AtFault,
             other => *other,
         };
-        let old = |i: usize| before.get(i).is_some_and(|n| *n > 0);
-        let mut tried = (0..self.fates.len()).filter(|i| self.fates.get(*i) == Some(&Fate::Tried));
-        let finding = if self.away {
-            TargetHealth::Fails
-        } else if self.works {
-            TargetHealth::Works
-        } else if self.failures == 0 || (worked && self.alone < 2 && tried.all(old)) {
+        let failed_before = |i: usize| prior_failures.get(i).is_some_and(|n| *n > 0);
+        let mut inconclusive = (0..self.verdicts.len()).filter(|i| self.verdicts.get(*i) == Some(&SubjectVerdict::Inconclusive));
+        let health = if self.target_at_fault {
+            TargetHealth::Unhealthy
+        } else if self.any_succeeded {
+            TargetHealth::Healthy
+        } else if self.failed_calls == 0 || (was_healthy && self.individual_failures < 2 && inconclusive.all(failed_before)) {
             TargetHealth::Unknown
         } else {
-            TargetHealth::Fails
+            TargetHealth::Unhealthy
         };
-        (self.fates.iter().map(found).collect(), finding)
+        (self.verdicts.iter().map(resolve).collect(), health)
     }
 
-    fn set(&mut self, part: Range<usize>, fate: Fate) {
-        if let Some(fates) = self.fates.get_mut(part) {
-            fates.fill(fate);
+    fn set_verdicts(&mut self, part: Range<usize>, verdict: SubjectVerdict) {
+        if let Some(verdicts) = self.verdicts.get_mut(part) {
+            verdicts.fill(verdict);
         }
     }
 }
@@ -192,151 +192,151 @@ mod tests {
 
     /// Runs a batch against a target that fails every call with a poison item, and every call from
     /// number `outage_from` on.
-    fn run(
+    fn simulate(
         len: usize,
-        suspects: usize,
+        first_suspect: usize,
         poison: &BTreeSet<usize>,
-        dies: Option<usize>,
-    ) -> (Vec<Fate>, TargetHealth, usize) {
-        let mut search = CulpritSearch::new(len, suspects);
+        outage_from: Option<usize>,
+    ) -> (Vec<SubjectVerdict>, TargetHealth, usize) {
+        let mut bisector = BatchBisector::new(len, first_suspect);
         let mut calls = 0;
-        while let Some(part) = search.next_part() {
-            let scope = if dies.is_some_and(|n| calls >= n) {
-                Some(Scope::Target)
+        while let Some(part) = bisector.next_part() {
+            let scope = if outage_from.is_some_and(|n| calls >= n) {
+                Some(FailureScope::Target)
             } else if part.clone().any(|i| poison.contains(&i)) {
-                Some(Scope::Either)
+                Some(FailureScope::TargetOrSubject)
             } else {
                 None
             };
             calls += 1;
             match scope {
-                Some(scope) => search.failed(part, scope),
-                None => search.answered(part),
+                Some(scope) => bisector.record_call_failure(part, scope),
+                None => bisector.record_success(part),
             }
             assert!(calls < 10_000, "the bisection does not terminate");
         }
-        let (fates, finding) = search.conclude(false, &vec![0; len]);
-        (fates, finding, calls)
+        let (verdicts, health) = bisector.finish(false, &vec![0; len]);
+        (verdicts, health, calls)
     }
 
     #[test]
-    fn one_poison_among_many_is_found_and_all_others_go_through() {
+    fn isolates_one_poison_item_and_processes_the_rest() {
         for poison in 0..100 {
-            let (fates, finding, _) = run(100, 100, &BTreeSet::from([poison]), None);
-            for (i, fate) in fates.into_iter().enumerate() {
+            let (verdicts, health, _) = simulate(100, 100, &BTreeSet::from([poison]), None);
+            for (i, verdict) in verdicts.into_iter().enumerate() {
                 let expected = if i == poison {
-                    Fate::Guilty
+                    SubjectVerdict::AtFault
                 } else {
-                    Fate::Answered
+                    SubjectVerdict::Processed
                 };
-                assert_eq!(fate, expected, "{i} with poison {poison}");
+                assert_eq!(verdict, expected, "{i} with poison {poison}");
             }
-            assert_eq!(finding, TargetHealth::Works);
+            assert_eq!(health, TargetHealth::Healthy);
         }
     }
 
     #[test]
-    fn a_target_that_fails_for_everybody_is_found_out_in_three_calls() {
-        let (fates, finding, calls) = run(500, 500, &(0..500).collect(), None);
+    fn detects_failing_target_in_three_calls() {
+        let (verdicts, health, calls) = simulate(500, 500, &(0..500).collect(), None);
         assert_eq!(
-            (finding, calls),
-            (TargetHealth::Fails, 3),
+            (health, calls),
+            (TargetHealth::Unhealthy, 3),
             "the whole batch, then two single subjects"
         );
-        assert_eq!(fates.iter().filter(|f| **f == Fate::Tried).count(), 2);
-        assert!(!fates.contains(&Fate::Guilty));
+        assert_eq!(verdicts.iter().filter(|f| **f == SubjectVerdict::Inconclusive).count(), 2);
+        assert!(!verdicts.contains(&SubjectVerdict::AtFault));
     }
 
     #[test]
-    fn a_target_that_is_away_is_called_once() {
-        let (fates, finding, calls) = run(500, 400, &BTreeSet::new(), Some(0));
-        assert_eq!((finding, calls), (TargetHealth::Fails, 1));
-        assert!(fates.iter().all(|f| *f == Fate::Untouched));
+    fn calls_unreachable_target_once() {
+        let (verdicts, health, calls) = simulate(500, 400, &BTreeSet::new(), Some(0));
+        assert_eq!((health, calls), (TargetHealth::Unhealthy, 1));
+        assert!(verdicts.iter().all(|f| *f == SubjectVerdict::NotAttempted));
     }
 
     #[test]
-    fn one_alone_that_fails_says_that_the_target_does() {
-        let (fates, finding, calls) = run(1, 1, &BTreeSet::from([0]), None);
-        assert_eq!((finding, calls), (TargetHealth::Fails, 1));
-        assert_eq!(fates, [Fate::Tried]);
+    fn single_failing_subject_marks_target_unhealthy() {
+        let (verdicts, health, calls) = simulate(1, 1, &BTreeSet::from([0]), None);
+        assert_eq!((health, calls), (TargetHealth::Unhealthy, 1));
+        assert_eq!(verdicts, [SubjectVerdict::Inconclusive]);
     }
 
-    fn alone(scope: Scope, worked: bool, before: u32) -> (Fate, TargetHealth) {
-        let mut search = CulpritSearch::new(1, 1);
-        let part = search.next_part().unwrap();
-        search.failed(part, scope);
-        let (fates, finding) = search.conclude(worked, &[before]);
-        (fates[0], finding)
+    fn fail_single_subject(scope: FailureScope, was_healthy: bool, prior_failures: u32) -> (SubjectVerdict, TargetHealth) {
+        let mut bisector = BatchBisector::new(1, 1);
+        let part = bisector.next_part().unwrap();
+        bisector.record_call_failure(part, scope);
+        let (verdicts, health) = bisector.finish(was_healthy, &[prior_failures]);
+        (verdicts[0], health)
     }
 
     #[test]
-    fn whom_a_lone_failure_is_held_against() {
-        let either = |worked, before| alone(Scope::Either, worked, before);
+    fn attributes_lone_failure_by_prior_health_and_failures() {
+        let ambiguous = |was_healthy, prior_failures| fail_single_subject(FailureScope::TargetOrSubject, was_healthy, prior_failures);
         assert_eq!(
-            either(true, 0),
-            (Fate::Guilty, TargetHealth::Fails),
+            ambiguous(true, 0),
+            (SubjectVerdict::AtFault, TargetHealth::Unhealthy),
             "the subject's first failure"
         );
         assert_eq!(
-            either(true, 1),
-            (Fate::Guilty, TargetHealth::Unknown),
+            ambiguous(true, 1),
+            (SubjectVerdict::AtFault, TargetHealth::Unknown),
             "the subject's second failure, after others succeeded"
         );
-        for before in [0, 1, 7] {
+        for prior_failures in [0, 1, 7] {
             assert_eq!(
-                either(false, before),
-                (Fate::Tried, TargetHealth::Fails),
+                ambiguous(false, prior_failures),
+                (SubjectVerdict::Inconclusive, TargetHealth::Unhealthy),
                 "the target was already unhealthy"
             );
-            for worked in [false, true] {
+            for was_healthy in [false, true] {
                 assert_eq!(
-                    alone(Scope::Target, worked, before),
-                    (Fate::Untouched, TargetHealth::Fails)
+                    fail_single_subject(FailureScope::Target, was_healthy, prior_failures),
+                    (SubjectVerdict::NotAttempted, TargetHealth::Unhealthy)
                 );
             }
         }
     }
 
     #[test]
-    fn several_that_fail_each_by_itself_say_that_the_target_does() {
-        let mut search = CulpritSearch::new(3, 3);
-        let part = search.next_part().unwrap();
-        search.failed_each(part);
-        assert_eq!(search.next_part(), None);
-        let (fates, finding) = search.conclude(true, &[1, 1, 1]);
+    fn all_subjects_failing_marks_target_unhealthy() {
+        let mut bisector = BatchBisector::new(3, 3);
+        let part = bisector.next_part().unwrap();
+        bisector.record_individual_failures(part);
+        assert_eq!(bisector.next_part(), None);
+        let (verdicts, health) = bisector.finish(true, &[1, 1, 1]);
         assert_eq!(
-            (fates, finding),
-            (vec![Fate::Guilty; 3], TargetHealth::Fails)
+            (verdicts, health),
+            (vec![SubjectVerdict::AtFault; 3], TargetHealth::Unhealthy)
         );
     }
 
     #[test]
-    fn several_that_fail_where_others_succeed_are_guilty() {
-        let mut search = CulpritSearch::new(3, 1);
-        let part = search.next_part().unwrap();
-        search.answered(part);
-        let part = search.next_part().unwrap();
-        search.failed_each(part);
-        let (fates, finding) = search.conclude(false, &[0, 1, 1]);
-        assert_eq!(fates, [Fate::Answered, Fate::Guilty, Fate::Guilty]);
-        assert_eq!(finding, TargetHealth::Works);
+    fn failing_subjects_are_at_fault_when_others_succeed() {
+        let mut bisector = BatchBisector::new(3, 1);
+        let part = bisector.next_part().unwrap();
+        bisector.record_success(part);
+        let part = bisector.next_part().unwrap();
+        bisector.record_individual_failures(part);
+        let (verdicts, health) = bisector.finish(false, &[0, 1, 1]);
+        assert_eq!(verdicts, [SubjectVerdict::Processed, SubjectVerdict::AtFault, SubjectVerdict::AtFault]);
+        assert_eq!(health, TargetHealth::Healthy);
     }
 
     proptest! {
         #[test]
-        fn nobody_innocent_is_found_guilty_and_nobody_guilty_answered(
+        fn blames_only_poison_items_and_never_processes_them(
             len in 1usize..300,
-            suspects in 0usize..300,
+            first_suspect in 0usize..300,
             poison in prop::collection::btree_set(0usize..300, 0..40),
-            dies in prop::option::of(0usize..40),
+            outage_from in prop::option::of(0usize..40),
         ) {
-            let (fates, finding, calls) = run(len, suspects, &poison, dies);
-            for (i, fate) in fates.into_iter().enumerate() {
-                match fate {
-                    Fate::Guilty => prop_assert!(poison.contains(&i)),
-                    Fate::Answered => prop_assert!(!poison.contains(&i)),
-                    Fate::Tried => prop_assert_eq!(finding, TargetHealth::Fails),
-                    Fate::Untouched => {}
+            let (verdicts, health, calls) = simulate(len, first_suspect, &poison, outage_from);
+            for (i, verdict) in verdicts.into_iter().enumerate() {
+                match verdict {
+                    SubjectVerdict::AtFault => prop_assert!(poison.contains(&i)),
+                    SubjectVerdict::Processed => prop_assert!(!poison.contains(&i)),
+                    SubjectVerdict::Inconclusive => prop_assert_eq!(health, TargetHealth::Unhealthy),
+                    SubjectVerdict::NotAttempted => {}
                 }
             }
             prop_assert!(calls <= 2 * len + 2);
@@ -344,34 +344,34 @@ mod tests {
 
         /// Every batch must make progress. Otherwise, the same batch would be claimed forever.
         #[test]
-        fn where_the_target_works_for_anybody_tried_there_is_progress(
+        fn makes_progress_if_any_tried_subject_succeeds(
             len in 1usize..300,
             poison in prop::collection::btree_set(0usize..300, 0..300),
         ) {
-            let (fates, finding, _) = run(len, len, &poison, None);
-            match finding {
-                TargetHealth::Works => {
-                    prop_assert!(fates.contains(&Fate::Answered));
+            let (verdicts, health, _) = simulate(len, len, &poison, None);
+            match health {
+                TargetHealth::Healthy => {
+                    prop_assert!(verdicts.contains(&SubjectVerdict::Processed));
                     let poisoned = (0..len).any(|i| poison.contains(&i));
-                    prop_assert_eq!(poisoned, fates.contains(&Fate::Guilty));
+                    prop_assert_eq!(poisoned, verdicts.contains(&SubjectVerdict::AtFault));
                 }
-                TargetHealth::Fails => prop_assert!(poison.contains(&0) && poison.contains(&(len - 1))),
+                TargetHealth::Unhealthy => prop_assert!(poison.contains(&0) && poison.contains(&(len - 1))),
                 TargetHealth::Unknown => return Err(TestCaseError::fail("no subject had prior failures")),
             }
         }
 
         /// The failure budget is large enough to isolate two poison items in a single batch.
         #[test]
-        fn two_poisons_are_found_in_one_batch(len in 3usize..300, a in 0usize..300, b in 0usize..300) {
+        fn isolates_two_poison_items_in_one_batch(len in 3usize..300, a in 0usize..300, b in 0usize..300) {
             let poison = BTreeSet::from([a % len, b % len]);
             prop_assume!(poison != BTreeSet::from([0, len - 1]));
-            let (fates, _, _) = run(len, len, &poison, None);
-            let guilty: BTreeSet<usize> = fates
+            let (verdicts, _, _) = simulate(len, len, &poison, None);
+            let at_fault: BTreeSet<usize> = verdicts
                 .iter()
                 .enumerate()
-                .filter_map(|(i, f)| (*f == Fate::Guilty).then_some(i))
+                .filter_map(|(i, f)| (*f == SubjectVerdict::AtFault).then_some(i))
                 .collect();
-            prop_assert_eq!(guilty, poison);
+            prop_assert_eq!(at_fault, poison);
         }
     }
 }

@@ -15,64 +15,64 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use tokio::sync::watch;
 
-use super::clock::Moment;
+use super::clock::BootInstant;
 use super::metrics::Metrics;
 use domicile_shared::telemetry;
 
 /// The main loop counts as stalled after this time. It ticks at least every few seconds, whatever
 /// the state of the targets and the ledger.
-const STUCK_AFTER: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The health that the worker's main loop publishes.
 #[derive(Clone, Debug)]
-pub struct Health {
+pub struct WorkerHealth {
     /// When the main loop last ran.
-    pub turn: Moment,
+    pub last_tick: BootInstant,
     /// `Err` holds the reason why the worker is not ready.
     pub ready: Result<(), &'static str>,
 }
 
 /// State shared by the probe handlers.
 #[derive(Clone)]
-pub struct View {
-    pub health: watch::Receiver<Health>,
+pub struct ProbeState {
+    pub health: watch::Receiver<WorkerHealth>,
     pub metrics: Arc<Metrics>,
 }
 
-pub fn router(view: View) -> Router {
+pub fn router(state: ProbeState) -> Router {
     Router::new()
         .route("/livez", get(livez))
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
-        .with_state(view)
+        .with_state(state)
 }
 
-fn answer(result: Result<&'static str, &'static str>) -> Response {
+fn probe_response(result: Result<&'static str, &'static str>) -> Response {
     match result {
         Ok(text) => (StatusCode::OK, format!("{text}\n")).into_response(),
-        Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),
+        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response(),
     }
 }
 
-fn turning(health: &Health) -> Result<&'static str, &'static str> {
-    if Moment::now().since(health.turn) < STUCK_AFTER {
+fn check_liveness(health: &WorkerHealth) -> Result<&'static str, &'static str> {
+    if BootInstant::now().duration_since(health.last_tick) < STALL_TIMEOUT {
         Ok("alive")
     } else {
         Err("the worker's main loop has stalled")
     }
 }
 
-async fn livez(State(view): State<View>) -> Response {
-    answer(turning(&view.health.borrow()))
+async fn livez(State(state): State<ProbeState>) -> Response {
+    probe_response(check_liveness(&state.health.borrow()))
 }
 
-async fn readyz(State(view): State<View>) -> Response {
-    let health = view.health.borrow().clone();
-    answer(turning(&health).and_then(|_| health.ready.map(|()| "ready")))
+async fn readyz(State(state): State<ProbeState>) -> Response {
+    let health = state.health.borrow().clone();
+    probe_response(check_liveness(&health).and_then(|_| health.ready.map(|()| "ready")))
 }
 
-async fn metrics(State(view): State<View>) -> Response {
-    telemetry::metrics_response(view.metrics.text())
+async fn metrics(State(state): State<ProbeState>) -> Response {
+    telemetry::metrics_response(state.metrics.render())
 }
 
 #[cfg(test)]
@@ -81,52 +81,52 @@ mod tests {
     use axum::body::{Body, to_bytes};
     use axum::http::Request;
 
-    async fn ask(health: Health, path: &str) -> (u16, String) {
+    async fn send_get(health: WorkerHealth, path: &str) -> (u16, String) {
         use tower::ServiceExt as _;
         let (_tx, health) = watch::channel(health);
-        let view = View {
+        let state = ProbeState {
             health,
             metrics: Arc::new(Metrics::default()),
         };
         let request = Request::get(path).body(Body::empty()).unwrap();
-        let response = router(view).oneshot(request).await.unwrap();
+        let response = router(state).oneshot(request).await.unwrap();
         let status = response.status().as_u16();
         let body = to_bytes(response.into_body(), 1 << 20).await.unwrap();
         (status, String::from_utf8(body.to_vec()).unwrap())
     }
 
     #[tokio::test]
-    async fn a_worker_without_its_ledger_is_alive_and_not_ready() {
-        let health = Health {
-            turn: Moment::now(),
+    async fn worker_without_ledger_is_live_but_not_ready() {
+        let health = WorkerHealth {
+            last_tick: BootInstant::now(),
             ready: Err("the ledger is not responding"),
         };
-        assert_eq!(ask(health.clone(), "/livez").await.0, 200);
-        let (status, why) = ask(health, "/readyz").await;
+        assert_eq!(send_get(health.clone(), "/livez").await.0, 200);
+        let (status, reason) = send_get(health, "/readyz").await;
         assert_eq!(
-            (status, why.as_str()),
+            (status, reason.as_str()),
             (503, "the ledger is not responding\n")
         );
     }
 
     #[tokio::test]
-    async fn a_worker_that_no_longer_turns_is_stuck() {
-        let health = Health {
-            turn: Moment(Moment::now().0.saturating_sub(31_000)),
+    async fn stalled_main_loop_fails_both_probes() {
+        let health = WorkerHealth {
+            last_tick: BootInstant(BootInstant::now().0.saturating_sub(31_000)),
             ready: Ok(()),
         };
         for path in ["/livez", "/readyz"] {
-            assert_eq!(ask(health.clone(), path).await.0, 503);
+            assert_eq!(send_get(health.clone(), path).await.0, 503);
         }
     }
 
     #[tokio::test]
-    async fn metrics_are_open_metrics() {
-        let health = Health {
-            turn: Moment::now(),
+    async fn serves_openmetrics_text() {
+        let health = WorkerHealth {
+            last_tick: BootInstant::now(),
             ready: Ok(()),
         };
-        let (status, text) = ask(health, "/metrics").await;
+        let (status, text) = send_get(health, "/metrics").await;
         assert_eq!(status, 200);
         assert!(text.ends_with("# EOF\n"), "{text}");
     }

@@ -38,7 +38,7 @@ struct SinkLabels {
 }
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct EndLabels {
+struct CompletionLabels {
     sink: String,
     outcome: &'static str,
     found: &'static str,
@@ -56,23 +56,23 @@ struct CallLabels {
     call: &'static str,
 }
 
-type Seconds = Family<TaskLabels, Histogram, fn() -> Histogram>;
+type DurationFamily = Family<TaskLabels, Histogram, fn() -> Histogram>;
 
 /// The worker's metrics registry.
 pub struct Metrics {
     registry: Registry,
-    task: Seconds,
+    batch_duration: DurationFamily,
     errors: Family<TaskLabels, Counter>,
     propagation: Family<StageLabels, Histogram, fn() -> Histogram>,
-    ended: Family<EndLabels, Counter>,
+    steps_completed: Family<CompletionLabels, Counter>,
     probe_failures: Family<SinkLabels, Counter>,
     resurrections: Family<SinkLabels, Counter>,
-    residual: Family<CopyLabels, Gauge>,
+    residue_bound: Family<CopyLabels, Gauge>,
     claims: Family<SinkLabels, Counter>,
-    claimed: Family<SinkLabels, Counter>,
+    steps_claimed: Family<SinkLabels, Counter>,
     lease_losses: Family<SinkLabels, Counter>,
-    outdated: Family<SinkLabels, Counter>,
-    breaker: Family<SinkLabels, Gauge>,
+    outdated_results: Family<SinkLabels, Counter>,
+    breaker_state: Family<SinkLabels, Gauge>,
     ledger_errors: Family<CallLabels, Counter>,
 }
 
@@ -83,113 +83,113 @@ impl std::fmt::Debug for Metrics {
 }
 
 /// Creates a histogram with buckets from 1 ms to about 30 s.
-fn short() -> Histogram {
+fn batch_duration_histogram() -> Histogram {
     Histogram::new(exponential_buckets(0.001, 2.0, 16))
 }
 
 /// Creates a histogram with buckets from 5 ms to about 22 days.
-fn long() -> Histogram {
+fn propagation_histogram() -> Histogram {
     Histogram::new(exponential_buckets(0.005, 3.0, 19))
 }
 
 impl Default for Metrics {
     fn default() -> Self {
-        let mut m = Self {
+        let mut metrics = Self {
             registry: Registry::default(),
-            task: Family::new_with_constructor(short),
+            batch_duration: Family::new_with_constructor(batch_duration_histogram),
             errors: Family::default(),
-            propagation: Family::new_with_constructor(long),
-            ended: Family::default(),
+            propagation: Family::new_with_constructor(propagation_histogram),
+            steps_completed: Family::default(),
             probe_failures: Family::default(),
             resurrections: Family::default(),
-            residual: Family::default(),
+            residue_bound: Family::default(),
             claims: Family::default(),
-            claimed: Family::default(),
+            steps_claimed: Family::default(),
             lease_losses: Family::default(),
-            outdated: Family::default(),
-            breaker: Family::default(),
+            outdated_results: Family::default(),
+            breaker_state: Family::default(),
             ledger_errors: Family::default(),
         };
-        let mut r = Registry::with_prefix("rights");
-        r.register_with_unit(
+        let mut registry = Registry::with_prefix("rights");
+        registry.register_with_unit(
             "sink_task",
             "Time to process one batch in a target, including erasure and verification",
             Unit::Seconds,
-            m.task.clone(),
+            metrics.batch_duration.clone(),
         );
-        r.register(
+        registry.register(
             "sink_errors",
             "Number of step failures in a target, by reason",
-            m.errors.clone(),
+            metrics.errors.clone(),
         );
-        r.register_with_unit(
+        registry.register_with_unit(
             "propagation",
             "Time from accepting a request until the data subject's data was verified as absent from the target",
             Unit::Seconds,
-            m.propagation.clone(),
+            metrics.propagation.clone(),
         );
-        r.register(
+        registry.register(
             "steps_ended",
             "Number of completed steps, by outcome and by whether the target had data on the data subject",
-            m.ended.clone(),
+            metrics.steps_completed.clone(),
         );
-        r.register(
+        registry.register(
             "probe_failures",
             "Number of probes (read-backs after an erasure) that failed to determine whether the data is gone",
-            m.probe_failures.clone(),
+            metrics.probe_failures.clone(),
         );
-        r.register(
+        registry.register(
             "resurrections",
             "Number of times that erased data was found again in a target",
-            m.resurrections.clone(),
+            metrics.resurrections.clone(),
         );
-        r.register_with_unit(
+        registry.register_with_unit(
             "residual_bound",
             "Maximum time that erased bytes can remain in the target's own files, replicas or snapshots",
             Unit::Seconds,
-            m.residual.clone(),
+            metrics.residue_bound.clone(),
         );
-        r.register(
+        registry.register(
             "claims",
             "Number of batches that the worker claimed from the ledger",
-            m.claims.clone(),
+            metrics.claims.clone(),
         );
-        r.register(
+        registry.register(
             "steps_claimed",
             "Number of steps that the worker claimed from the ledger",
-            m.claimed.clone(),
+            metrics.steps_claimed.clone(),
         );
-        r.register(
+        registry.register(
             "lease_losses",
             "Number of batches that were aborted because their lease expired",
-            m.lease_losses.clone(),
+            metrics.lease_losses.clone(),
         );
-        r.register(
+        registry.register(
             "outdated_results",
             "Number of step results that the ledger discarded because another worker had taken over the step",
-            m.outdated.clone(),
+            metrics.outdated_results.clone(),
         );
-        r.register(
+        registry.register(
             "breaker_state",
             "State of the target's circuit breaker: 0 closed, 1 half-open, 2 open",
-            m.breaker.clone(),
+            metrics.breaker_state.clone(),
         );
-        r.register(
+        registry.register(
             "ledger_errors",
             "Number of failed calls to the ledger",
-            m.ledger_errors.clone(),
+            metrics.ledger_errors.clone(),
         );
-        m.registry = r;
-        m
+        metrics.registry = registry;
+        metrics
     }
 }
 
 impl Metrics {
     /// Returns a view that labels metrics with `target` and the worker's `region`.
     #[must_use]
-    pub fn of<'a>(&'a self, target: &'a Target, region: &'a str) -> OfTarget<'a> {
-        OfTarget {
-            all: self,
+    pub fn for_target<'a>(&'a self, target: &'a Target, region: &'a str) -> TargetMetrics<'a> {
+        TargetMetrics {
+            metrics: self,
             target,
             region,
         }
@@ -197,7 +197,7 @@ impl Metrics {
 
     /// Encodes all metrics as OpenMetrics text.
     #[must_use]
-    pub fn text(&self) -> String {
+    pub fn render(&self) -> String {
         let mut out = String::new();
         // Writing to a String can't fail.
         let _ = encode(&mut out, &self.registry);
@@ -207,14 +207,14 @@ impl Metrics {
 
 /// The metrics of one target.
 #[derive(Clone, Copy, Debug)]
-pub struct OfTarget<'a> {
-    all: &'a Metrics,
+pub struct TargetMetrics<'a> {
+    metrics: &'a Metrics,
     target: &'a Target,
     region: &'a str,
 }
 
-impl OfTarget<'_> {
-    fn sink(&self) -> SinkLabels {
+impl TargetMetrics<'_> {
+    fn sink_labels(&self) -> SinkLabels {
         SinkLabels {
             sink: self.target.name.clone(),
         }
@@ -230,68 +230,68 @@ impl OfTarget<'_> {
     }
 
     /// Initializes the target's series when its loop starts.
-    pub fn begin(&self, residue: Option<Duration>) {
-        self.breaker(BreakerState::Closed);
+    pub fn init(&self, residue: Option<Duration>) {
+        self.set_breaker_state(BreakerState::Closed);
         // Export these counters as 0 from the start, so that alerts detect their first increase.
-        drop(self.all.probe_failures.get_or_create(&self.sink()));
-        drop(self.all.resurrections.get_or_create(&self.sink()));
-        drop(self.all.lease_losses.get_or_create(&self.sink()));
+        drop(self.metrics.probe_failures.get_or_create(&self.sink_labels()));
+        drop(self.metrics.resurrections.get_or_create(&self.sink_labels()));
+        drop(self.metrics.lease_losses.get_or_create(&self.sink_labels()));
         if let Some(residue) = residue {
             let labels = CopyLabels {
                 sink: self.target.name.clone(),
                 copy_kind: "own",
             };
             let seconds = i64::try_from(residue.as_secs()).unwrap_or(i64::MAX);
-            self.all.residual.get_or_create(&labels).set(seconds);
+            self.metrics.residue_bound.get_or_create(&labels).set(seconds);
         }
     }
 
     /// Removes the target's gauges when its loop stops, so that stale values are not exported.
-    pub fn end(&self) {
-        self.all.breaker.remove(&self.sink());
+    pub fn remove_gauges(&self) {
+        self.metrics.breaker_state.remove(&self.sink_labels());
         let labels = CopyLabels {
             sink: self.target.name.clone(),
             copy_kind: "own",
         };
-        self.all.residual.remove(&labels);
+        self.metrics.residue_bound.remove(&labels);
     }
 
-    pub fn claimed(&self, steps: usize) {
-        self.all.claims.get_or_create(&self.sink()).inc();
+    pub fn record_claim(&self, steps: usize) {
+        self.metrics.claims.get_or_create(&self.sink_labels()).inc();
         let steps = u64::try_from(steps).unwrap_or(u64::MAX);
-        self.all.claimed.get_or_create(&self.sink()).inc_by(steps);
+        self.metrics.steps_claimed.get_or_create(&self.sink_labels()).inc_by(steps);
     }
 
     /// Records the duration and the outcome of a batch.
-    pub fn task(&self, took: Duration, outcome: &'static str) {
+    pub fn observe_batch(&self, duration: Duration, outcome: &'static str) {
         let labels = self.task_labels(outcome);
-        self.all
-            .task
+        self.metrics
+            .batch_duration
             .get_or_create(&labels)
-            .observe(took.as_secs_f64());
+            .observe(duration.as_secs_f64());
     }
 
-    pub fn error(&self, reason: FailureReason) {
+    pub fn record_step_failure(&self, reason: FailureReason) {
         let labels = self.task_labels(reason.as_str());
-        self.all.errors.get_or_create(&labels).inc();
+        self.metrics.errors.get_or_create(&labels).inc();
     }
 
     /// Records the time from accepting a request until its data was verified as absent.
-    pub fn absent_after(&self, time: Duration) {
+    pub fn observe_propagation(&self, latency: Duration) {
         let labels = StageLabels {
             sink_kind: self.target.system.name(),
             stage: "logical",
         };
-        self.all
+        self.metrics
             .propagation
             .get_or_create(&labels)
-            .observe(time.as_secs_f64());
+            .observe(latency.as_secs_f64());
     }
 
     /// Counts a completed step. `found` is whether the target had data on the subject, if that is
     /// known.
-    pub fn ended(&self, outcome: &FinalOutcome, found: Option<bool>) {
-        let labels = EndLabels {
+    pub fn record_step_completed(&self, outcome: &FinalOutcome, found: Option<bool>) {
+        let labels = CompletionLabels {
             sink: self.target.name.clone(),
             outcome: match outcome {
                 FinalOutcome::Absent => "absent",
@@ -306,48 +306,48 @@ impl OfTarget<'_> {
                 None => "unknown",
             },
         };
-        self.all.ended.get_or_create(&labels).inc();
+        self.metrics.steps_completed.get_or_create(&labels).inc();
     }
 
     /// Counts a probe that could not determine whether the data is gone.
-    pub fn probe_failed(&self) {
-        self.all.probe_failures.get_or_create(&self.sink()).inc();
+    pub fn record_probe_failure(&self) {
+        self.metrics.probe_failures.get_or_create(&self.sink_labels()).inc();
     }
 
     /// Counts erased data that was found again.
-    pub fn resurrected(&self) {
-        self.all.resurrections.get_or_create(&self.sink()).inc();
+    pub fn record_resurrection(&self) {
+        self.metrics.resurrections.get_or_create(&self.sink_labels()).inc();
     }
 
     /// Counts a batch that was aborted because its lease ended.
-    pub fn lease_lost(&self) {
-        self.all.lease_losses.get_or_create(&self.sink()).inc();
+    pub fn record_lease_loss(&self) {
+        self.metrics.lease_losses.get_or_create(&self.sink_labels()).inc();
     }
 
     /// Counts results that the ledger discarded because the lease was no longer held.
-    pub fn outdated(&self, results: usize) {
+    pub fn record_outdated_results(&self, results: usize) {
         let results = u64::try_from(results).unwrap_or(u64::MAX);
-        self.all
-            .outdated
-            .get_or_create(&self.sink())
+        self.metrics
+            .outdated_results
+            .get_or_create(&self.sink_labels())
             .inc_by(results);
     }
 
-    pub fn breaker(&self, state: BreakerState) {
+    pub fn set_breaker_state(&self, state: BreakerState) {
         let value = match state {
             BreakerState::Closed => 0,
             BreakerState::HalfOpen => 1,
             BreakerState::Open { .. } => 2,
         };
-        self.all.breaker.get_or_create(&self.sink()).set(value);
+        self.metrics.breaker_state.get_or_create(&self.sink_labels()).set(value);
     }
 
-    pub fn ledger_error(&self, call: &'static str) {
+    pub fn record_ledger_error(&self, call: &'static str) {
         let labels = CallLabels {
             sink: self.target.name.clone(),
             call,
         };
-        self.all.ledger_errors.get_or_create(&labels).inc();
+        self.metrics.ledger_errors.get_or_create(&labels).inc();
     }
 }
 
@@ -357,7 +357,7 @@ mod tests {
     use domicile_ledger::workflow_file::System;
 
     #[test]
-    fn the_names_that_alerts_and_dashboards_use() {
+    fn exports_series_that_alerts_and_dashboards_use() {
         let metrics = Metrics::default();
         let target = Target {
             name: "sessions".to_owned(),
@@ -367,20 +367,20 @@ mod tests {
             withhold: Vec::new(),
             system: System::Redis { keys: Vec::new() },
         };
-        let m = metrics.of(&target, "eu");
-        m.begin(Some(Duration::from_secs(172_800)));
-        m.claimed(3);
-        m.task(Duration::from_millis(5), "answered");
-        m.error(FailureReason::Locked);
-        m.absent_after(Duration::from_millis(20));
-        m.ended(&FinalOutcome::Absent, Some(false));
-        m.probe_failed();
-        m.resurrected();
-        m.lease_lost();
-        m.outdated(2);
-        m.breaker(BreakerState::HalfOpen);
-        m.ledger_error("claim");
-        let text = metrics.text();
+        let m = metrics.for_target(&target, "eu");
+        m.init(Some(Duration::from_secs(172_800)));
+        m.record_claim(3);
+        m.observe_batch(Duration::from_millis(5), "answered");
+        m.record_step_failure(FailureReason::Locked);
+        m.observe_propagation(Duration::from_millis(20));
+        m.record_step_completed(&FinalOutcome::Absent, Some(false));
+        m.record_probe_failure();
+        m.record_resurrection();
+        m.record_lease_loss();
+        m.record_outdated_results(2);
+        m.set_breaker_state(BreakerState::HalfOpen);
+        m.record_ledger_error("claim");
+        let text = metrics.render();
         for line in [
             "rights_sink_task_seconds_count{sink=\"sessions\",sink_kind=\"Redis\",region=\"eu\",outcome=\"answered\"} 1",
             "rights_sink_errors_total{sink=\"sessions\",sink_kind=\"Redis\",region=\"eu\",outcome=\"locked\"} 1",
@@ -398,7 +398,7 @@ mod tests {
         ] {
             assert!(text.lines().any(|l| l == line), "no line {line} in\n{text}");
         }
-        m.end();
-        assert!(!metrics.text().contains("breaker_state{"));
+        m.remove_gauges();
+        assert!(!metrics.render().contains("breaker_state{"));
     }
 }

@@ -56,13 +56,13 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument as _, info, warn};
 
-use self::clock::Moment;
+use self::clock::BootInstant;
 use self::export_loop::ExportLoop;
-use self::http::{Health, View};
+use self::http::{WorkerHealth, ProbeState};
 use self::metrics::Metrics;
-use self::target::TargetLoop;
-use self::unusable::Unusable;
-use self::wakeups::Wakeups;
+use self::target::ErasureLoop;
+use self::unusable::FailingConnector;
+use self::wakeups::WakeupReceiver;
 use crate::log_fields::target_span;
 use domicile_api::names::HTTP_PORT;
 use domicile_api::names::rights::{Role, paths, role};
@@ -75,15 +75,15 @@ use domicile_shared::log_line::set_process_field;
 
 /// How often the configuration is reread. The kubelet takes up to a minute to update the file, so
 /// this adds little delay.
-const REREAD: Duration = Duration::from_secs(1);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// Size of the ledger connection pool that all targets share, excluding the `LISTEN` connection. A
 /// connection is held for one call.
-const CONNECTIONS: usize = 6;
+const LEDGER_POOL_SIZE: usize = 6;
 /// Maximum number of pooled connections that write export chunks at the same time.
-const EXPORTING: usize = 2;
+const MAX_CONCURRENT_CHUNK_WRITES: usize = 2;
 /// Time allowed for recording results in the ledger after the shutdown grace period, before the
 /// process exits.
-const LAST_WORDS: Duration = Duration::from_secs(10);
+const SHUTDOWN_FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Arguments of `domicile worker`.
 #[derive(clap::Args, Clone, Debug)]
@@ -117,16 +117,16 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     let listener = TcpListener::bind(args.listen)
         .await
         .with_context(|| format!("failed to listen on {}", args.listen))?;
-    let (health, seen) = watch::channel(Health {
-        turn: Moment::now(),
+    let (health, health_rx) = watch::channel(WorkerHealth {
+        last_tick: BootInstant::now(),
         ready: Err("the configuration has not been loaded yet"),
     });
     let metrics = Arc::new(Metrics::default());
-    let view = View {
-        health: seen,
+    let probe_state = ProbeState {
+        health: health_rx,
         metrics: metrics.clone(),
     };
-    let probes = tokio::spawn(serve_routes(listener, http::router(view)));
+    let probes = tokio::spawn(serve_routes(listener, http::router(probe_state)));
     let worker = Worker {
         keys: OnceLock::new(),
         args,
@@ -144,7 +144,7 @@ struct Worker {
     /// Set after the first successful load. The keyring then reloads its own files.
     keys: OnceLock<Keyring>,
     metrics: Arc<Metrics>,
-    health: watch::Sender<Health>,
+    health: watch::Sender<WorkerHealth>,
     stop: CancellationToken,
 }
 
@@ -152,13 +152,13 @@ struct Worker {
 struct ActiveWorkflow {
     workflow: Workflow,
     /// Publishes configuration changes to the maintenance tasks.
-    announced: watch::Sender<Workflow>,
+    workflow_tx: watch::Sender<Workflow>,
     ledger: Ledger,
-    wakeups: Wakeups,
+    wakeups: WakeupReceiver,
     /// Whether the most recent claim reached the ledger.
-    answers: Arc<AtomicBool>,
+    ledger_reachable: Arc<AtomicBool>,
     /// Limits concurrent chunk writes across all export loops.
-    room: Arc<Semaphore>,
+    chunk_write_permits: Arc<Semaphore>,
     /// The running targets by name, each with the token that stops its loops.
     running: BTreeMap<String, (Target, CancellationToken)>,
     /// Stops all loops, the listener and the maintenance tasks.
@@ -169,50 +169,50 @@ impl Worker {
     async fn run(self) {
         let mut tasks = JoinSet::new();
         let mut active: Option<ActiveWorkflow> = None;
-        let mut said = String::new();
+        let mut last_error = String::new();
         while !self.stop.is_cancelled() {
-            match self.wanted() {
+            match self.load_config() {
                 Ok((workflow, keys)) => {
-                    said.clear();
-                    self.apply(&mut active, workflow, &keys, &mut tasks);
+                    last_error.clear();
+                    self.apply_config(&mut active, workflow, &keys, &mut tasks);
                 }
                 Err(error) => {
                     // Log each distinct error once. The last valid configuration stays in effect.
-                    let words = format!("{error:#}");
-                    if words != said {
-                        warn!(error = %words, "failed to load the configuration");
-                        said = words;
+                    let message = format!("{error:#}");
+                    if message != last_error {
+                        warn!(error = %message, "failed to load the configuration");
+                        last_error = message;
                     }
                 }
             }
             let ready = match &active {
                 None => Err("no valid configuration is available"),
                 Some(active)
-                    if active.running.is_empty() || active.answers.load(Ordering::Relaxed) =>
+                    if active.running.is_empty() || active.ledger_reachable.load(Ordering::Relaxed) =>
                 {
                     Ok(())
                 }
                 Some(_) => Err("the ledger is not responding"),
             };
-            self.health.send_replace(Health {
-                turn: Moment::now(),
+            self.health.send_replace(WorkerHealth {
+                last_tick: BootInstant::now(),
                 ready,
             });
             tokio::select! {
                 () = self.stop.cancelled() => {}
-                () = tokio::time::sleep(REREAD) => {}
+                () = tokio::time::sleep(RELOAD_INTERVAL) => {}
             }
             while tasks.try_join_next().is_some() {}
         }
-        self.health.send_replace(Health {
-            turn: Moment::now(),
+        self.health.send_replace(WorkerHealth {
+            last_tick: BootInstant::now(),
             ready: Err("the worker is shutting down"),
         });
         if let Some(active) = &active {
             active.stop.cancel();
         }
-        let over = async { while tasks.join_next().await.is_some() {} };
-        if tokio::time::timeout(renewal::GRACE.saturating_add(LAST_WORDS), over)
+        let all_finished = async { while tasks.join_next().await.is_some() {} };
+        if tokio::time::timeout(renewal::SHUTDOWN_GRACE_PERIOD.saturating_add(SHUTDOWN_FLUSH_TIMEOUT), all_finished)
             .await
             .is_err()
         {
@@ -224,7 +224,7 @@ impl Worker {
 
     /// Reads the workflow configuration and the keyring. No step is claimed until both are
     /// available.
-    fn wanted(&self) -> anyhow::Result<(Workflow, Keyring)> {
+    fn load_config(&self) -> anyhow::Result<(Workflow, Keyring)> {
         let workflow = workflow_file::read(&self.args.config)?;
         let keys = match self.keys.get() {
             Some(keys) => keys.clone(),
@@ -237,7 +237,7 @@ impl Worker {
     }
 
     /// Starts and stops loops so that they match the workflow's targets in this region.
-    fn apply(
+    fn apply_config(
         &self,
         active: &mut Option<ActiveWorkflow>,
         workflow: Workflow,
@@ -251,7 +251,7 @@ impl Worker {
             .as_ref()
             .is_some_and(|p| have_same_ledger(&p.workflow, &workflow));
         if !same_ledger {
-            match self.connect(workflow.clone(), keys, tasks) {
+            match self.connect_ledger(workflow.clone(), keys, tasks) {
                 Ok(new) => {
                     if let Some(old) = active.replace(new) {
                         // The old loops record their remaining results in the ledger from which
@@ -274,8 +274,8 @@ impl Worker {
             .iter()
             .map(|(name, (target, _))| (name.clone(), target.clone()))
             .collect();
-        let changes = targets::changes(&running, &workflow.targets, &self.args.region);
-        for name in changes.end {
+        let changes = targets::diff_targets(&running, &workflow.targets, &self.args.region);
+        for name in changes.to_stop {
             if let Some((_, stop)) = active.running.remove(&name) {
                 target_span(&name).in_scope(|| {
                     info!("stopped processing the target because it was changed or removed");
@@ -283,19 +283,19 @@ impl Worker {
                 stop.cancel();
             }
         }
-        for target in changes.begin {
+        for target in changes.to_start {
             let span = target_span(&target.name);
             span.in_scope(|| info!("started processing the target"));
-            let erasures = self.target_loop(active, target, keys);
-            let exports = self.export_loop(active, &erasures);
+            let erasures = self.new_erasure_loop(active, target, keys);
+            let exports = self.new_export_loop(active, &erasures);
             tasks.spawn(exports.run().instrument(span.clone()));
             tasks.spawn(erasures.run().instrument(span));
         }
-        active.announced.send_replace(workflow.clone());
+        active.workflow_tx.send_replace(workflow.clone());
         active.workflow = workflow;
     }
 
-    fn connect(
+    fn connect_ledger(
         &self,
         workflow: Workflow,
         keys: &Keyring,
@@ -309,17 +309,17 @@ impl Worker {
             &workflow.ledger,
             &role,
             &self.args.tls,
-            CONNECTIONS,
+            LEDGER_POOL_SIZE,
             &application,
         )?;
         let stop = CancellationToken::new();
         let (sender, wakeups) = wakeups::channel();
-        tasks.spawn(sender.pass_on(ledger.work_listener(), stop.clone()));
-        let (announced, hears) = watch::channel(workflow.clone());
-        tasks.spawn(upkeep::keep_up(
+        tasks.spawn(sender.forward_notifications(ledger.work_listener(), stop.clone()));
+        let (workflow_tx, workflow_rx) = watch::channel(workflow.clone());
+        tasks.spawn(upkeep::run_maintenance(
             ledger.clone(),
             keys.clone(),
-            hears,
+            workflow_rx,
             stop.clone(),
         ));
         Ok(ActiveWorkflow {
@@ -327,11 +327,11 @@ impl Worker {
                 targets: Vec::new(),
                 ..workflow
             },
-            announced,
+            workflow_tx,
             ledger,
             wakeups,
-            answers: Arc::default(),
-            room: Arc::new(Semaphore::new(EXPORTING)),
+            ledger_reachable: Arc::default(),
+            chunk_write_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_CHUNK_WRITES)),
             running: BTreeMap::new(),
             stop,
         })
@@ -339,29 +339,29 @@ impl Worker {
 
     /// Creates a connector with its own connections. If that fails, returns a connector that fails
     /// every call with the error, so that the waiting steps report the cause.
-    fn connector(&self, workflow: &str, target: &Target) -> Box<dyn Connector> {
+    fn new_connector(&self, workflow: &str, target: &Target) -> Box<dyn Connector> {
         let (tls, credentials) = (&self.args.tls, &self.args.targets);
         let role = role(workflow, Role::Worker);
-        domicile_connectors::build_connector(target, tls, credentials, &role, limits())
-            .unwrap_or_else(|error| Box::new(Unusable::new(&format!("{error:#}"))))
+        domicile_connectors::build_connector(target, tls, credentials, &role, connector_limits())
+            .unwrap_or_else(|error| Box::new(FailingConnector::new(&format!("{error:#}"))))
     }
 
-    fn target_loop(
+    fn new_erasure_loop(
         &self,
         active: &mut ActiveWorkflow,
         target: Target,
         keys: &Keyring,
-    ) -> TargetLoop {
-        let connector = self.connector(&active.workflow.name, &target);
+    ) -> ErasureLoop {
+        let connector = self.new_connector(&active.workflow.name, &target);
         let stop = active.stop.child_token();
         active
             .running
             .insert(target.name.clone(), (target.clone(), stop.clone()));
-        TargetLoop {
-            credentials: self.args.targets.join(&target.name),
-            rules: target.rules_digest().into(),
-            revised: active.workflow.revision > 0,
-            looked: watch::channel(false).0,
+        ErasureLoop {
+            credentials_dir: self.args.targets.join(&target.name),
+            rules_digest: target.rules_digest().into(),
+            has_revision: active.workflow.revision > 0,
+            rules_checked: watch::channel(false).0,
             target,
             region: self.args.region.as_str().into(),
             worker: self.args.name.as_str().into(),
@@ -370,33 +370,33 @@ impl Worker {
             keys: keys.clone(),
             metrics: self.metrics.clone(),
             wakeups: active.wakeups.clone(),
-            answers: active.answers.clone(),
+            ledger_reachable: active.ledger_reachable.clone(),
             stop,
         }
     }
 
     /// Creates the export loop for the same target as `erasures`.
-    fn export_loop(&self, active: &ActiveWorkflow, beside: &TargetLoop) -> ExportLoop {
+    fn new_export_loop(&self, active: &ActiveWorkflow, erasures: &ErasureLoop) -> ExportLoop {
         ExportLoop {
-            target: beside.target.clone(),
-            region: beside.region.clone(),
-            worker: beside.worker.clone(),
-            ledger: beside.ledger.clone(),
-            room: active.room.clone(),
-            connector: self.connector(&active.workflow.name, &beside.target),
-            rules: beside.rules.clone(),
-            keys: beside.keys.clone(),
-            metrics: beside.metrics.clone(),
-            wakeups: beside.wakeups.clone(),
-            looked: beside.looked.subscribe(),
-            stop: beside.stop.clone(),
+            target: erasures.target.clone(),
+            region: erasures.region.clone(),
+            worker: erasures.worker.clone(),
+            ledger: erasures.ledger.clone(),
+            chunk_write_permits: active.chunk_write_permits.clone(),
+            connector: self.new_connector(&active.workflow.name, &erasures.target),
+            rules_digest: erasures.rules_digest.clone(),
+            keys: erasures.keys.clone(),
+            metrics: erasures.metrics.clone(),
+            wakeups: erasures.wakeups.clone(),
+            rules_checked: erasures.rules_checked.subscribe(),
+            stop: erasures.stop.clone(),
         }
     }
 }
 
 /// Returns the connectors' timeouts. The connect timeout is shorter than the default, so that a
 /// recovered target is detected within seconds even if the previous attempt hangs.
-fn limits() -> ConnectorLimits {
+fn connector_limits() -> ConnectorLimits {
     ConnectorLimits {
         connect: Duration::from_secs(2),
         ..ConnectorLimits::default()

@@ -10,35 +10,35 @@ use domicile_ledger::sealing::{Keyring, CryptoError};
 
 /// Returns the identifiers of the step's data subject. Fails if the request is not of
 /// `expected_kind` or cannot be decrypted.
-pub fn open_request(keys: &Keyring, step: &ClaimedStep, wanted: PrivacyRequestKind) -> Result<Identifiers, TargetError> {
+pub fn decrypt_identifiers(keys: &Keyring, step: &ClaimedStep, expected_kind: PrivacyRequestKind) -> Result<Identifiers, TargetError> {
     // Defense in depth: the ledger only assigns steps of the requested kind, but a bug there must
     // never erase a subject who asked for something else.
-    if step.kind != wanted {
-        let words = format!(
-            "the ledger assigned a request of kind {} to the handler for kind {wanted}, so the step was not processed; this is a bug \
+    if step.kind != expected_kind {
+        let message = format!(
+            "the ledger assigned a request of kind {} to the handler for kind {expected_kind}, so the step was not processed; this is a bug \
              in Domicile",
             step.kind
         );
-        warn!(request = %step.step.request, detail = %words, "skipping a step of the wrong request kind");
-        return Err(TargetError::new(FailureReason::Refused, words));
+        warn!(request = %step.step.request, detail = %message, "skipping a step of the wrong request kind");
+        return Err(TargetError::new(FailureReason::Refused, message));
     }
-    let opened = keys.decrypt_identifiers(
+    let result = keys.decrypt_identifiers(
         step.step.request,
         step.key_epoch,
         &step.wrapped_key,
         &step.ciphertext,
     );
-    opened.map_err(|why| unreadable(step, &why))
+    result.map_err(|error| decryption_failure(step, &error))
 }
 
 /// Logs a decryption error and converts it to a step failure. Without its key, a request can never
 /// be executed, so an administrator must be alerted.
-pub fn unreadable(step: &ClaimedStep, why: &CryptoError) -> TargetError {
-    warn!(request = %step.step.request, error = %why, "failed to read the request's identifiers");
-    let words = format!("failed to read the request's identifiers: {why}");
+pub fn decryption_failure(step: &ClaimedStep, error: &CryptoError) -> TargetError {
+    warn!(request = %step.step.request, error = %error, "failed to read the request's identifiers");
+    let message = format!("failed to read the request's identifiers: {error}");
     // Not `Identifier`: `gateway.supersede` permanently cancels steps that failed for that reason,
     // but a missing key may be restored.
-    TargetError::new(FailureReason::Refused, words)
+    TargetError::new(FailureReason::Refused, message)
 }
 
 #[cfg(test)]
@@ -49,7 +49,7 @@ mod tests {
     use uuid::Uuid;
 
     /// Returns a step whose request was encrypted on `day` with a key that does not exist.
-    fn sealed_on(day: &str) -> ClaimedStep {
+    fn step_encrypted_on(day: &str) -> ClaimedStep {
         ClaimedStep {
             step: StepId {
                 request: Uuid::nil(),
@@ -73,22 +73,22 @@ mod tests {
 
     /// Erasing a subject who did not ask for erasure cannot be undone.
     #[test]
-    fn who_asks_for_something_else_is_not_given_to_an_eraser() {
+    fn rejects_step_of_wrong_request_kind() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("hash"), [7; 32]).unwrap();
         let keys = Keyring::load(dir.path()).unwrap();
         for kind in [PrivacyRequestKind::Access, PrivacyRequestKind::Correction, PrivacyRequestKind::OptOut] {
             let step = ClaimedStep {
                 kind,
-                ..sealed_on("2026-11-29")
+                ..step_encrypted_on("2026-11-29")
             };
-            let failure = open_request(&keys, &step, PrivacyRequestKind::Deletion).unwrap_err();
+            let failure = decrypt_identifiers(&keys, &step, PrivacyRequestKind::Deletion).unwrap_err();
             assert!(
                 failure.detail.contains("the step was not processed"),
                 "{failure}"
             );
         }
-        let failure = open_request(&keys, &sealed_on("2026-11-29"), PrivacyRequestKind::Access).unwrap_err();
+        let failure = decrypt_identifiers(&keys, &step_encrypted_on("2026-11-29"), PrivacyRequestKind::Access).unwrap_err();
         assert!(
             failure.detail.contains("the step was not processed"),
             "{failure}"
@@ -98,22 +98,22 @@ mod tests {
     /// Steps that lack an identifier are permanently canceled when the request is superseded, but a
     /// missing key may be restored.
     #[test]
-    fn a_request_without_its_key_is_not_taken_for_one_that_lacks_an_identifier() {
+    fn missing_key_is_not_reported_as_missing_identifier() {
         let dir = tempfile::tempdir().unwrap();
         for name in ["hash", "epoch-2026-11-29"] {
             std::fs::write(dir.path().join(name), [7; 32]).unwrap();
         }
         let keys = Keyring::load(dir.path()).unwrap();
-        for (day, why) in [
+        for (day, message) in [
             (
                 "2026-11-28",
                 "the encryption key for 2026-11-28 is not mounted in the pod",
             ),
             ("2026-11-29", "failed to decrypt the request data"),
         ] {
-            let failure = open_request(&keys, &sealed_on(day), PrivacyRequestKind::Deletion).unwrap_err();
+            let failure = decrypt_identifiers(&keys, &step_encrypted_on(day), PrivacyRequestKind::Deletion).unwrap_err();
             assert_eq!(failure.reason, FailureReason::Refused, "{failure}");
-            assert!(failure.detail.contains(why), "{failure}");
+            assert!(failure.detail.contains(message), "{failure}");
         }
     }
 }

@@ -11,135 +11,135 @@ use serde_json::Value;
 use tokio::sync::Semaphore;
 
 use super::backoff;
-use crate::pieces::{self, PIECE, RECORD, Tag};
+use crate::pieces::{self, CHUNK_BYTES, MAX_RECORD_BYTES, FrameTag};
 use domicile_connectors::{ExportWriter, TargetError, FailureReason};
 use domicile_ledger::sealing::ChunkKey;
 use domicile_ledger::{ClaimedStep, StoreChunkResult, Ledger, LedgerError};
 
 /// Maximum number of files per target. The gateway keeps the list of files in memory when it builds
 /// the archive.
-const FILES: u32 = 20_000;
+const MAX_FILES: u32 = 20_000;
 /// Range of the delay between attempts to reach the ledger.
-const AGAIN: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
+const LEDGER_RETRY_DELAY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
 
 /// Writes the export of one data subject from one target.
-pub struct PieceWriter<'a> {
+pub struct ChunkWriter<'a> {
     ledger: &'a Ledger,
     /// Limits concurrent chunk writes, so that ledger connections remain available for erasures.
-    room: &'a Semaphore,
+    write_permits: &'a Semaphore,
     step: &'a ClaimedStep,
     key: ChunkKey,
     /// Encoded frames that have not been stored yet.
-    stream: Vec<u8>,
-    number: i32,
+    buffer: Vec<u8>,
+    next_chunk: i32,
     collection: Option<String>,
-    files: u32,
-    lost: bool,
+    file_count: u32,
+    lease_lost: bool,
 }
 
-impl<'a> PieceWriter<'a> {
+impl<'a> ChunkWriter<'a> {
     #[must_use]
-    pub fn new(ledger: &'a Ledger, room: &'a Semaphore, step: &'a ClaimedStep, key: ChunkKey) -> Self {
+    pub fn new(ledger: &'a Ledger, write_permits: &'a Semaphore, step: &'a ClaimedStep, key: ChunkKey) -> Self {
         Self {
             ledger,
-            room,
+            write_permits,
             step,
             key,
-            stream: Vec::new(),
-            number: 0,
+            buffer: Vec::new(),
+            next_chunk: 0,
             collection: None,
-            files: 0,
-            lost: false,
+            file_count: 0,
+            lease_lost: false,
         }
     }
 
     /// Returns whether the lease was lost, in which case the step's next holder restarts the
     /// export.
     #[must_use]
-    pub fn is_lost(&self) -> bool {
-        self.lost
+    pub fn is_lease_lost(&self) -> bool {
+        self.lease_lost
     }
 
     /// Stores the remaining data and returns the number of chunks. Always stores at least one
     /// chunk, which replaces any chunks from an earlier attempt.
-    pub async fn end(&mut self) -> Result<i32, TargetError> {
-        if self.number == 0 || !self.stream.is_empty() {
-            self.keep(self.stream.len()).await?;
+    pub async fn finish(&mut self) -> Result<i32, TargetError> {
+        if self.next_chunk == 0 || !self.buffer.is_empty() {
+            self.store_chunk(self.buffer.len()).await?;
         }
-        Ok(self.number)
+        Ok(self.next_chunk)
     }
 
-    async fn frame(&mut self, tag: Tag, content: &[u8]) -> Result<(), TargetError> {
-        pieces::write(&mut self.stream, tag, content);
-        while self.stream.len() >= PIECE {
-            self.keep(PIECE).await?;
+    async fn push_frame(&mut self, tag: FrameTag, content: &[u8]) -> Result<(), TargetError> {
+        pieces::write_frame(&mut self.buffer, tag, content);
+        while self.buffer.len() >= CHUNK_BYTES {
+            self.store_chunk(CHUNK_BYTES).await?;
         }
         Ok(())
     }
 
     /// Encrypts the first `len` buffered bytes and stores them as the next chunk. Retries while the
     /// ledger is unavailable, until lease expiry cancels the future.
-    async fn keep(&mut self, bytes: usize) -> Result<(), TargetError> {
-        let piece = self.stream.get(..bytes).unwrap_or_default();
-        let (step, number) = (self.step.step, self.number);
-        let sealed = self.key.encrypt(step.queue, number, piece);
-        let sealed = sealed.map_err(|why| TargetError::new(FailureReason::Refused, why.to_string()))?;
+    async fn store_chunk(&mut self, len: usize) -> Result<(), TargetError> {
+        let chunk = self.buffer.get(..len).unwrap_or_default();
+        let (step, number) = (self.step.step, self.next_chunk);
+        let ciphertext = self.key.encrypt(step.queue, number, chunk);
+        let ciphertext = ciphertext.map_err(|error| TargetError::new(FailureReason::Refused, error.to_string()))?;
         loop {
-            let kept = {
-                let _place = self.room.acquire().await;
-                let keeping = self.ledger.store_chunk(step, self.step.lease, number, &sealed);
-                keeping.await
+            let result = {
+                let _permit = self.write_permits.acquire().await;
+                let call = self.ledger.store_chunk(step, self.step.lease, number, &ciphertext);
+                call.await
             };
-            match kept {
+            match result {
                 Ok(StoreChunkResult::Stored) => break,
                 Ok(StoreChunkResult::LeaseLost) => {
-                    self.lost = true;
-                    let words =
+                    self.lease_lost = true;
+                    let message =
                         "the worker lost its lease on the export step; the export will restart";
-                    return Err(TargetError::new(FailureReason::Protocol, words));
+                    return Err(TargetError::new(FailureReason::Protocol, message));
                 }
                 Ok(StoreChunkResult::TooLarge) => {
-                    let words = "the export exceeds the limit of 1 GiB per request across all targets: fulfill the access request \
+                    let message = "the export exceeds the limit of 1 GiB per request across all targets: fulfill the access request \
                          manually, then withdraw it in Domicile";
-                    return Err(TargetError::new(FailureReason::Refused, words));
+                    return Err(TargetError::new(FailureReason::Refused, message));
                 }
                 Err(LedgerError::Unavailable(_)) => {
-                    let pause = backoff::pick(AGAIN, &mut rand::rng());
-                    tokio::time::sleep(pause).await;
+                    let delay = backoff::random_delay(LEDGER_RETRY_DELAY, &mut rand::rng());
+                    tokio::time::sleep(delay).await;
                 }
                 Err(error) => {
-                    let words = format!("failed to store the exported data in the ledger: {error}");
-                    return Err(TargetError::new(FailureReason::Refused, words));
+                    let message = format!("failed to store the exported data in the ledger: {error}");
+                    return Err(TargetError::new(FailureReason::Refused, message));
                 }
             }
         }
-        self.stream.drain(..bytes);
-        self.number += 1;
+        self.buffer.drain(..len);
+        self.next_chunk += 1;
         Ok(())
     }
 
-    async fn begin_file(&mut self, name: &str) -> Result<(), TargetError> {
-        self.files += 1;
-        if self.files > FILES {
-            let words = format!(
-                "the target has more than {FILES} files for this data subject, which exceeds the export limit: fulfill the access \
+    async fn start_file(&mut self, name: &str) -> Result<(), TargetError> {
+        self.file_count += 1;
+        if self.file_count > MAX_FILES {
+            let message = format!(
+                "the target has more than {MAX_FILES} files for this data subject, which exceeds the export limit: fulfill the access \
                  request manually, then withdraw it in Domicile"
             );
-            return Err(TargetError::new(FailureReason::Refused, words));
+            return Err(TargetError::new(FailureReason::Refused, message));
         }
         self.collection = None;
-        self.frame(Tag::File, name.as_bytes()).await
+        self.push_frame(FrameTag::File, name.as_bytes()).await
     }
 
-    async fn more_bytes(&mut self, bytes: &[u8]) -> Result<(), TargetError> {
-        for some in bytes.chunks(PIECE) {
-            self.frame(Tag::Bytes, some).await?;
+    async fn write_file_bytes(&mut self, bytes: &[u8]) -> Result<(), TargetError> {
+        for chunk in bytes.chunks(CHUNK_BYTES) {
+            self.push_frame(FrameTag::Bytes, chunk).await?;
         }
         Ok(())
     }
 }
 
-impl ExportWriter for PieceWriter<'_> {
+impl ExportWriter for ChunkWriter<'_> {
     fn write_record<'a>(
         &'a mut self,
         collection: &'a str,
@@ -147,24 +147,24 @@ impl ExportWriter for PieceWriter<'_> {
     ) -> BoxFuture<'a, Result<(), TargetError>> {
         async move {
             let json = record.to_string();
-            if json.len() > RECORD {
-                self.begin_file(&format!("{collection}.json")).await?;
-                return self.more_bytes(json.as_bytes()).await;
+            if json.len() > MAX_RECORD_BYTES {
+                self.start_file(&format!("{collection}.json")).await?;
+                return self.write_file_bytes(json.as_bytes()).await;
             }
             if self.collection.as_deref() != Some(collection) {
                 self.collection = Some(collection.to_owned());
-                self.frame(Tag::Collection, collection.as_bytes()).await?;
+                self.push_frame(FrameTag::Collection, collection.as_bytes()).await?;
             }
-            self.frame(Tag::Record, json.as_bytes()).await
+            self.push_frame(FrameTag::Record, json.as_bytes()).await
         }
         .boxed()
     }
 
     fn start_file<'a>(&'a mut self, name: &'a str) -> BoxFuture<'a, Result<(), TargetError>> {
-        self.begin_file(name).boxed()
+        self.start_file(name).boxed()
     }
 
     fn write_bytes<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), TargetError>> {
-        self.more_bytes(bytes).boxed()
+        self.write_file_bytes(bytes).boxed()
     }
 }

@@ -17,34 +17,34 @@ use serde_json::{Map, Value};
 use domicile_ledger::model::Evidence;
 
 /// Holds the evidence of the first and the last erasure.
-const ERASED: &str = "erased";
+const ERASED_KEY: &str = "erased";
 /// Holds the evidence of the last probe.
-const PROBED: &str = "probed";
+const PROBED_KEY: &str = "probed";
 /// Marks an erasure whose response was lost. The ledger writes the same marker when a lease
 /// expires.
-const UNANSWERED: &str = "unanswered";
+const UNANSWERED_KEY: &str = "unanswered";
 
 /// Returns the placeholder evidence for an erasure whose response was lost.
 #[must_use]
-pub fn unanswered() -> Evidence {
-    Evidence(Map::from_iter([(UNANSWERED.to_owned(), true.into())]))
+pub fn lost_response_evidence() -> Evidence {
+    Evidence(Map::from_iter([(UNANSWERED_KEY.to_owned(), true.into())]))
 }
 
 /// Merges `new_erasures`, oldest first, into the evidence from earlier attempts.
 #[must_use]
-pub fn erasures(before: Evidence, then: impl IntoIterator<Item = Evidence>) -> Evidence {
-    let said = before.found();
-    let Evidence(mut all) = before;
-    let mut erasures = match all.remove(ERASED) {
+pub fn merge_erasures(prior: Evidence, new_erasures: impl IntoIterator<Item = Evidence>) -> Evidence {
+    let prior_found = prior.found();
+    let Evidence(mut fields) = prior;
+    let mut erasures = match fields.remove(ERASED_KEY) {
         Some(Value::Array(erasures)) => erasures,
         _ => Vec::new(),
     };
     let mut found = if erasures.is_empty() {
         Some(false)
     } else {
-        said
+        prior_found
     };
-    for erased in then {
+    for erased in new_erasures {
         found = match (found, erased.found()) {
             (Some(true), _) | (_, Some(true)) => Some(true),
             (Some(false), Some(false)) => Some(false),
@@ -56,27 +56,27 @@ pub fn erasures(before: Evidence, then: impl IntoIterator<Item = Evidence>) -> E
         erasures.push(Value::Object(erased.0));
     }
     let found = found.filter(|_| !erasures.is_empty());
-    let mut kept = Map::from_iter([(ERASED.to_owned(), Value::Array(erasures))]);
+    let mut merged = Map::from_iter([(ERASED_KEY.to_owned(), Value::Array(erasures))]);
     if let Some(found) = found {
-        kept.insert(Evidence::FOUND.to_owned(), found.into());
+        merged.insert(Evidence::FOUND.to_owned(), found.into());
     }
-    Evidence(kept)
+    Evidence(merged)
 }
 
 /// Merges the latest erasure, if any, and the latest probe into the evidence from earlier attempts.
 #[must_use]
-pub fn gathered(before: Evidence, erased: Option<Evidence>, probed: Evidence) -> Evidence {
-    let Evidence(mut all) = erasures(before, erased);
-    all.insert(PROBED.to_owned(), Value::Object(probed.0));
-    Evidence(all)
+pub fn merge_evidence(prior: Evidence, erased: Option<Evidence>, probed: Evidence) -> Evidence {
+    let Evidence(mut fields) = merge_erasures(prior, erased);
+    fields.insert(PROBED_KEY.to_owned(), Value::Object(probed.0));
+    Evidence(fields)
 }
 
 /// Returns the evidence of the most recent erasure, which the probe of a settling step needs.
 #[must_use]
-pub fn last_erasure(before: &Evidence) -> Evidence {
-    let last = before
+pub fn last_erasure(prior: &Evidence) -> Evidence {
+    let last = prior
         .0
-        .get(ERASED)
+        .get(ERASED_KEY)
         .and_then(Value::as_array)
         .and_then(|erasures| erasures.last())
         .and_then(Value::as_object);
@@ -89,45 +89,45 @@ mod tests {
     use proptest::prelude::*;
     use serde_json::json;
 
-    fn said(found: Option<bool>) -> Evidence {
+    fn evidence_with_found(found: Option<bool>) -> Evidence {
         let found = found.map(|found| (Evidence::FOUND.to_owned(), found.into()));
         Evidence(Map::from_iter(found))
     }
 
     #[test]
-    fn what_an_earlier_release_or_the_ledger_left_says_nothing_of_whether_there_was_anything() {
-        for left in [json!([{"rows": {"a": 0}}]), json!([{"unanswered": true}])] {
-            let left = Evidence(Map::from_iter([(ERASED.to_owned(), left)]));
-            assert_eq!(erasures(left.clone(), [said(Some(false))]).found(), None);
-            assert_eq!(erasures(left, [said(Some(true))]).found(), Some(true));
+    fn prior_evidence_without_found_counts_as_unknown() {
+        for prior in [json!([{"rows": {"a": 0}}]), json!([{"unanswered": true}])] {
+            let prior = Evidence(Map::from_iter([(ERASED_KEY.to_owned(), prior)]));
+            assert_eq!(merge_erasures(prior.clone(), [evidence_with_found(Some(false))]).found(), None);
+            assert_eq!(merge_erasures(prior, [evidence_with_found(Some(true))]).found(), Some(true));
         }
-        assert_eq!(erasures(Evidence::default(), []).found(), None);
+        assert_eq!(merge_erasures(Evidence::default(), []).found(), None);
     }
 
     proptest! {
         /// However the erasures are spread over attempts, `true` takes precedence over unknown, and
         /// unknown over `false`.
         #[test]
-        fn nothing_was_found_only_if_every_erasure_says_so(
+        fn found_is_false_only_if_every_erasure_found_nothing(
             claims in prop::collection::vec(prop::collection::vec(any::<Option<bool>>(), 0..4), 1..6)
         ) {
-            let mut kept = Evidence::default();
+            let mut merged = Evidence::default();
             for claim in &claims {
-                kept = erasures(kept, claim.iter().map(|found| match found {
-                    Some(_) => said(*found),
-                    None => unanswered(),
+                merged = merge_erasures(merged, claim.iter().map(|found| match found {
+                    Some(_) => evidence_with_found(*found),
+                    None => lost_response_evidence(),
                 }));
             }
-            let all: Vec<Option<bool>> = claims.concat();
-            let expected = if all.contains(&Some(true)) {
+            let reported: Vec<Option<bool>> = claims.concat();
+            let expected = if reported.contains(&Some(true)) {
                 Some(true)
-            } else if all.is_empty() || all.contains(&None) {
+            } else if reported.is_empty() || reported.contains(&None) {
                 None
             } else {
                 Some(false)
             };
-            prop_assert_eq!(kept.found(), expected);
-            let proof = gathered(kept, None, Evidence::default());
+            prop_assert_eq!(merged.found(), expected);
+            let proof = merge_evidence(merged, None, Evidence::default());
             prop_assert_eq!(proof.found(), expected);
             prop_assert_eq!(proof.0.contains_key(Evidence::FOUND), expected.is_some());
         }

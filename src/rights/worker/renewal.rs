@@ -10,58 +10,58 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::backoff;
-use super::clock::Moment;
-use super::lease::{self, Lease};
-use super::metrics::OfTarget;
+use super::clock::BootInstant;
+use super::lease::{self, LocalLease};
+use super::metrics::TargetMetrics;
 use domicile_ledger::{ClaimedStep, Ledger, StepId};
 
 /// How long running work may continue after shutdown begins.
-pub const GRACE: Duration = Duration::from_secs(8);
+pub const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(8);
 /// Range of the delay between attempts to reach the ledger.
-pub const LEDGER_AGAIN: (Duration, Duration) =
+pub const LEDGER_RETRY_DELAY: (Duration, Duration) =
     (Duration::from_millis(50), Duration::from_millis(500));
 
 /// Returns the ID and the lease token of each step.
-pub fn leases(steps: &[ClaimedStep]) -> Vec<(StepId, domicile_ledger::Lease)> {
+pub fn step_leases(steps: &[ClaimedStep]) -> Vec<(StepId, domicile_ledger::Lease)> {
     steps.iter().map(|step| (step.step, step.lease)).collect()
 }
 
 /// Renews the steps' leases periodically. Abandons `lease` if the ledger refuses to renew any of
 /// them.
-pub async fn keep(
+pub async fn keep_renewing(
     ledger: &Ledger,
-    lease: &Lease,
-    held: &[(StepId, domicile_ledger::Lease)],
-    metrics: OfTarget<'_>,
+    lease: &LocalLease,
+    held_leases: &[(StepId, domicile_ledger::Lease)],
+    metrics: TargetMetrics<'_>,
 ) -> Infallible {
-    let mut pause = lease::RENEW;
+    let mut delay = lease::RENEW_INTERVAL;
     loop {
-        tokio::time::sleep(pause).await;
-        let sent = Moment::now();
-        match ledger.renew_leases(held, lease::LENGTH).await {
-            Ok(kept) if kept.iter().all(|kept| *kept) => {
-                lease.renewed(sent);
-                pause = lease::RENEW;
+        tokio::time::sleep(delay).await;
+        let sent_at = BootInstant::now();
+        match ledger.renew_leases(held_leases, lease::LEASE_DURATION).await {
+            Ok(renewed) if renewed.iter().all(|renewed| *renewed) => {
+                lease.extend(sent_at);
+                delay = lease::RENEW_INTERVAL;
             }
             Ok(_) => {
                 // The lease of at least one step has expired, and another worker may have claimed
                 // it.
-                lease.give_up();
+                lease.abandon();
                 return std::future::pending().await;
             }
             Err(error) => {
-                metrics.ledger_error("renew");
+                metrics.record_ledger_error("renew");
                 debug!(%error, "failed to renew a lease");
-                pause = backoff::pick(LEDGER_AGAIN, &mut rand::rng());
+                delay = backoff::random_delay(LEDGER_RETRY_DELAY, &mut rand::rng());
             }
         }
     }
 }
 
 /// Abandons the lease [`SHUTDOWN_GRACE_PERIOD`] after `stop` is canceled.
-pub async fn give_up_when_stopped(lease: &Lease, stop: &CancellationToken) -> Infallible {
+pub async fn abandon_on_shutdown(lease: &LocalLease, stop: &CancellationToken) -> Infallible {
     stop.cancelled().await;
-    tokio::time::sleep(GRACE).await;
-    lease.give_up();
+    tokio::time::sleep(SHUTDOWN_GRACE_PERIOD).await;
+    lease.abandon();
     std::future::pending().await
 }

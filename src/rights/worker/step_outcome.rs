@@ -15,18 +15,18 @@
 use jiff::{SignedDuration, Timestamp};
 use std::time::Duration;
 
-use super::find_culprit::Scope;
-use super::proof::gathered;
+use super::find_culprit::FailureScope;
+use super::proof::merge_evidence;
 use domicile_connectors::{TargetError, FailureReason, Residue};
 use domicile_ledger::model::{Evidence, FinalOutcome};
 
 /// Classifies a failure by whether a single subject can have caused it.
 #[must_use]
-pub fn scope(reason: FailureReason) -> Scope {
+pub fn failure_scope(reason: FailureReason) -> FailureScope {
     match reason {
         // No subject can cause a missing table or a failed login.
         FailureReason::Unreachable | FailureReason::Credentials | FailureReason::Missing | FailureReason::Protocol => {
-            Scope::Target
+            FailureScope::Target
         }
         // One subject's ten million rows can cause a timeout, and one subject's value can be
         // rejected.
@@ -34,32 +34,32 @@ pub fn scope(reason: FailureReason) -> Scope {
         | FailureReason::Refused
         | FailureReason::Locked
         | FailureReason::Identifier
-        | FailureReason::StillThere => Scope::Either,
+        | FailureReason::StillThere => FailureScope::TargetOrSubject,
     }
 }
 
 /// The result of erasing and probing one step.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ProbeResult {
+pub enum ErasureResult {
     /// A probe found none of the subject's data.
-    Gone {
+    Absent {
         /// The evidence of this attempt's erasure, or `None` if this attempt only probed.
         erased: Option<Evidence>,
         /// The evidence of the probe.
         probed: Evidence,
         /// A replica or snapshot that serves no queries may retain the data until this time.
-        bounded: Option<Timestamp>,
+        residue_until: Option<Timestamp>,
         /// Set if the target could still lose the erasure. The step must be probed again after this
         /// delay.
-        again: Option<Duration>,
+        recheck_after: Option<Duration>,
     },
     /// The step failed, and the failure is attributed to its subject.
     Failed(TargetError),
     /// The target failed while this step was being tried. The step is deferred briefly, so that
     /// another step is tried next.
-    Tried(TargetError),
+    TargetFailed(TargetError),
     /// The step was not attempted.
-    Untouched,
+    NotAttempted,
 }
 
 /// What to do with a step after an attempt.
@@ -72,9 +72,9 @@ pub enum StepOutcome {
     /// Retry with a backoff that grows with the number of failures.
     Retry(TargetError),
     /// Retry after a short delay that does not depend on the number of failures.
-    Later(TargetError),
+    Defer(TargetError),
     /// Release the step immediately, as if it had never been claimed.
-    Back,
+    Release,
 }
 
 /// The inputs of [`decide_outcome`] other than the erasure result.
@@ -83,7 +83,7 @@ pub struct StepContext {
     /// Whether the step was claimed for its second probe.
     pub settling: bool,
     /// The target's delay before the second probe, or `None` if it needs no second probe.
-    pub settle: Option<Duration>,
+    pub settle_time: Option<Duration>,
     /// How long the target retains erased bytes.
     pub residue: Option<Residue>,
     /// An upper bound on the time at which the erasure finished, by the database's clock.
@@ -92,24 +92,24 @@ pub struct StepContext {
 
 /// Decides the outcome of a step. `prior_evidence` is the evidence from its earlier attempts.
 #[must_use]
-pub fn decide_outcome(facts: &StepContext, before: Evidence, seen: ProbeResult) -> StepOutcome {
-    match seen {
-        ProbeResult::Failed(why) => StepOutcome::Retry(why),
-        ProbeResult::Tried(why) => StepOutcome::Later(why),
-        ProbeResult::Untouched => StepOutcome::Back,
-        ProbeResult::Gone {
+pub fn decide_outcome(context: &StepContext, prior_evidence: Evidence, result: ErasureResult) -> StepOutcome {
+    match result {
+        ErasureResult::Failed(error) => StepOutcome::Retry(error),
+        ErasureResult::TargetFailed(error) => StepOutcome::Defer(error),
+        ErasureResult::NotAttempted => StepOutcome::Release,
+        ErasureResult::Absent {
             erased,
             probed,
-            bounded,
-            again,
+            residue_until,
+            recheck_after,
         } => {
-            let settle = facts.settle.filter(|_| !facts.settling || erased.is_some());
-            let evidence = gathered(before, erased, probed);
-            if let Some(after) = settle.max(again) {
+            let settle_time = context.settle_time.filter(|_| !context.settling || erased.is_some());
+            let evidence = merge_evidence(prior_evidence, erased, probed);
+            if let Some(after) = settle_time.max(recheck_after) {
                 return StepOutcome::Settle(after, evidence);
             }
-            let residue = facts.residue.map(|r| r.expires_at(facts.now));
-            match bounded.into_iter().chain(residue).max() {
+            let residue = context.residue.map(|r| r.expires_at(context.now));
+            match residue_until.into_iter().chain(residue).max() {
                 Some(until) => StepOutcome::Done(FinalOutcome::Bounded { until }, evidence),
                 None => StepOutcome::Done(FinalOutcome::Absent, evidence),
             }
@@ -120,9 +120,9 @@ pub fn decide_outcome(facts: &StepContext, before: Evidence, seen: ProbeResult) 
 /// Returns an upper bound on the database's current time: its time at the claim, plus the local
 /// time elapsed since the claim was sent.
 #[must_use]
-pub fn database_time(claimed: Timestamp, since_sent: Duration) -> Timestamp {
-    let passed = SignedDuration::try_from(since_sent).unwrap_or(SignedDuration::MAX);
-    claimed.checked_add(passed).unwrap_or(Timestamp::MAX)
+pub fn estimate_database_time(claimed_at: Timestamp, since_sent: Duration) -> Timestamp {
+    let elapsed = SignedDuration::try_from(since_sent).unwrap_or(SignedDuration::MAX);
+    claimed_at.checked_add(elapsed).unwrap_or(Timestamp::MAX)
 }
 
 #[cfg(test)]
@@ -132,15 +132,15 @@ mod tests {
     use proptest::prelude::*;
     use serde_json::{Map, Value, json};
 
-    fn evidence() -> impl Strategy<Value = Evidence> {
+    fn arbitrary_evidence() -> impl Strategy<Value = Evidence> {
         (0u64..100).prop_map(|n| Evidence(Map::from_iter([("rows".to_owned(), json!(n))])))
     }
 
-    fn time() -> impl Strategy<Value = Timestamp> {
+    fn arbitrary_timestamp() -> impl Strategy<Value = Timestamp> {
         (0i64..4_000_000_000).prop_map(|s| Timestamp::from_second(s).unwrap())
     }
 
-    fn failure() -> impl Strategy<Value = TargetError> {
+    fn arbitrary_failure() -> impl Strategy<Value = TargetError> {
         let reasons = prop::sample::select(vec![
             FailureReason::Unreachable,
             FailureReason::Credentials,
@@ -155,36 +155,36 @@ mod tests {
         reasons.prop_map(|reason| TargetError::new(reason, "why"))
     }
 
-    fn seen() -> impl Strategy<Value = ProbeResult> {
+    fn arbitrary_result() -> impl Strategy<Value = ErasureResult> {
         prop_oneof![
             (
-                prop::option::of(evidence()),
-                evidence(),
-                prop::option::of(time()),
+                prop::option::of(arbitrary_evidence()),
+                arbitrary_evidence(),
+                prop::option::of(arbitrary_timestamp()),
                 prop::option::of((1u64..100).prop_map(Duration::from_secs))
             )
-                .prop_map(|(erased, probed, bounded, again)| ProbeResult::Gone {
+                .prop_map(|(erased, probed, residue_until, recheck_after)| ErasureResult::Absent {
                     erased,
                     probed,
-                    bounded,
-                    again
+                    residue_until,
+                    recheck_after
                 }),
-            failure().prop_map(ProbeResult::Failed),
-            failure().prop_map(ProbeResult::Tried),
-            Just(ProbeResult::Untouched),
+            arbitrary_failure().prop_map(ErasureResult::Failed),
+            arbitrary_failure().prop_map(ErasureResult::TargetFailed),
+            Just(ErasureResult::NotAttempted),
         ]
     }
 
-    fn facts() -> impl Strategy<Value = StepContext> {
+    fn arbitrary_context() -> impl Strategy<Value = StepContext> {
         (
             any::<bool>(),
             prop::option::of((1u64..100).prop_map(Duration::from_secs)),
             prop::option::of(1u32..4_000),
-            time(),
+            arbitrary_timestamp(),
         )
-            .prop_map(|(settling, settle, days, now)| StepContext {
+            .prop_map(|(settling, settle_time, days, now)| StepContext {
                 settling,
-                settle,
+                settle_time,
                 residue: days.map(|days| Residue { days }),
                 now,
             })
@@ -192,35 +192,35 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_ends_only_when_a_probe_found_nothing(facts in facts(), seen in seen()) {
-            let gone = matches!(seen, ProbeResult::Gone { .. });
-            match decide_outcome(&facts, Evidence::default(), seen.clone()) {
-                StepOutcome::Done(..) | StepOutcome::Settle(..) => prop_assert!(gone),
-                StepOutcome::Retry(why) => prop_assert_eq!(seen, ProbeResult::Failed(why)),
-                StepOutcome::Later(why) => prop_assert_eq!(seen, ProbeResult::Tried(why)),
-                StepOutcome::Back => prop_assert_eq!(seen, ProbeResult::Untouched),
+        fn completes_only_after_probe_found_nothing(context in arbitrary_context(), result in arbitrary_result()) {
+            let is_absent = matches!(result, ErasureResult::Absent { .. });
+            match decide_outcome(&context, Evidence::default(), result.clone()) {
+                StepOutcome::Done(..) | StepOutcome::Settle(..) => prop_assert!(is_absent),
+                StepOutcome::Retry(error) => prop_assert_eq!(result, ErasureResult::Failed(error)),
+                StepOutcome::Defer(error) => prop_assert_eq!(result, ErasureResult::TargetFailed(error)),
+                StepOutcome::Release => prop_assert_eq!(result, ErasureResult::NotAttempted),
             }
         }
 
         #[test]
-        fn where_a_target_settles_the_last_probe_was_one_that_followed_no_erasure(facts in facts(), seen in seen()) {
-            if let StepOutcome::Done(..) = decide_outcome(&facts, Evidence::default(), seen.clone()) {
-                let ProbeResult::Gone { erased, again, .. } = seen else {
+        fn settling_target_completes_only_on_probe_without_erasure(context in arbitrary_context(), result in arbitrary_result()) {
+            if let StepOutcome::Done(..) = decide_outcome(&context, Evidence::default(), result.clone()) {
+                let ErasureResult::Absent { erased, recheck_after, .. } = result else {
                     return Err(TestCaseError::fail("done without a probe"));
                 };
-                prop_assert!(facts.settle.is_none() || (facts.settling && erased.is_none()));
-                prop_assert!(again.is_none(), "done while the target could still lose the erasure");
+                prop_assert!(context.settle_time.is_none() || (context.settling && erased.is_none()));
+                prop_assert!(recheck_after.is_none(), "done while the target could still lose the erasure");
             }
         }
 
         #[test]
-        fn absent_is_said_only_where_no_byte_may_be_left(facts in facts(), seen in seen()) {
-            if let StepOutcome::Done(outcome, _) = decide_outcome(&facts, Evidence::default(), seen.clone()) {
-                let ProbeResult::Gone { bounded, .. } = seen else {
+        fn outcome_is_absent_only_without_residue(context in arbitrary_context(), result in arbitrary_result()) {
+            if let StepOutcome::Done(outcome, _) = decide_outcome(&context, Evidence::default(), result.clone()) {
+                let ErasureResult::Absent { residue_until, .. } = result else {
                     return Err(TestCaseError::fail("done without a probe"));
                 };
                 let bounds: Vec<_> =
-                    bounded.into_iter().chain(facts.residue.map(|r| r.expires_at(facts.now))).collect();
+                    residue_until.into_iter().chain(context.residue.map(|r| r.expires_at(context.now))).collect();
                 match outcome {
                     FinalOutcome::Absent => prop_assert!(bounds.is_empty()),
                     FinalOutcome::Bounded { until } => prop_assert!(bounds.iter().all(|b| *b <= until)),
@@ -233,34 +233,34 @@ mod tests {
 
         /// Simulates a cache that is refilled repeatedly before it finally stays empty.
         #[test]
-        fn a_proof_stays_small_and_keeps_the_first_and_the_last_erasure(
-            erasures in prop::collection::vec(evidence(), 1..20), now in time()
+        fn evidence_keeps_only_first_and_last_erasure(
+            erasures in prop::collection::vec(arbitrary_evidence(), 1..20), now in arbitrary_timestamp()
         ) {
-            let settle = Some(Duration::from_secs(1));
-            let mut before = Evidence::default();
+            let settle_time = Some(Duration::from_secs(1));
+            let mut prior_evidence = Evidence::default();
             for (n, erased) in erasures.iter().enumerate() {
-                let facts = StepContext { settling: n > 0, settle, residue: None, now };
-                let seen = ProbeResult::Gone {
+                let context = StepContext { settling: n > 0, settle_time, residue: None, now };
+                let result = ErasureResult::Absent {
                     erased: Some(erased.clone()),
                     probed: Evidence::default(),
-                    bounded: None,
-                    again: None,
+                    residue_until: None,
+                    recheck_after: None,
                 };
-                let StepOutcome::Settle(_, next) = decide_outcome(&facts, before, seen) else {
+                let StepOutcome::Settle(_, next) = decide_outcome(&context, prior_evidence, result) else {
                     return Err(TestCaseError::fail("ended before it had settled"));
                 };
                 prop_assert_eq!(&last_erasure(&next), erased);
-                before = next;
+                prior_evidence = next;
             }
-            let facts = StepContext { settling: true, settle, residue: None, now };
-            let seen = ProbeResult::Gone { erased: None, probed: Evidence::default(), bounded: None, again: None };
-            let StepOutcome::Done(FinalOutcome::Absent, proof) = decide_outcome(&facts, before, seen) else {
+            let context = StepContext { settling: true, settle_time, residue: None, now };
+            let result = ErasureResult::Absent { erased: None, probed: Evidence::default(), residue_until: None, recheck_after: None };
+            let StepOutcome::Done(FinalOutcome::Absent, proof) = decide_outcome(&context, prior_evidence, result) else {
                 return Err(TestCaseError::fail("not done"));
             };
-            let kept = proof.0["erased"].as_array().unwrap();
-            prop_assert!(kept.len() <= 2);
-            prop_assert_eq!(kept.first().unwrap(), &Value::Object(erasures.first().unwrap().0.clone()));
-            prop_assert_eq!(kept.last().unwrap(), &Value::Object(erasures.last().unwrap().0.clone()));
+            let recorded = proof.0["erased"].as_array().unwrap();
+            prop_assert!(recorded.len() <= 2);
+            prop_assert_eq!(recorded.first().unwrap(), &Value::Object(erasures.first().unwrap().0.clone()));
+            prop_assert_eq!(recorded.last().unwrap(), &Value::Object(erasures.last().unwrap().0.clone()));
         }
     }
 }

@@ -7,33 +7,33 @@ use domicile_ledger::workflow_file::Target;
 
 /// The difference between the running and the desired targets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Changes {
+pub struct TargetDiff {
     /// Targets that were removed, changed or moved to another region.
-    pub end: Vec<String>,
+    pub to_stop: Vec<String>,
     /// Targets that are new or changed.
-    pub begin: Vec<Target>,
+    pub to_start: Vec<Target>,
 }
 
 /// Compares the running targets with the desired targets of `region`. An unchanged target keeps its
 /// loops, connections and circuit breaker state.
 #[must_use]
-pub fn changes(running: &BTreeMap<String, Target>, wanted: &[Target], region: &str) -> Changes {
-    let ours: BTreeMap<&str, &Target> = wanted
+pub fn diff_targets(running: &BTreeMap<String, Target>, desired: &[Target], region: &str) -> TargetDiff {
+    let in_region: BTreeMap<&str, &Target> = desired
         .iter()
         .filter(|target| target.regions.iter().any(|r| r == region))
         .map(|target| (target.name.as_str(), target))
         .collect();
-    let end = running
+    let to_stop = running
         .iter()
-        .filter(|(name, target)| ours.get(name.as_str()) != Some(target))
+        .filter(|(name, target)| in_region.get(name.as_str()) != Some(target))
         .map(|(name, _)| name.clone())
         .collect();
-    let begin = ours
+    let to_start = in_region
         .values()
         .filter(|target| running.get(&target.name) != Some(**target))
         .map(|target| (*target).clone())
         .collect();
-    Changes { end, begin }
+    TargetDiff { to_stop, to_start }
 }
 
 #[cfg(test)]
@@ -42,21 +42,21 @@ mod tests {
     use domicile_ledger::workflow_file::System;
     use proptest::prelude::*;
 
-    fn target() -> impl Strategy<Value = Target> {
+    fn arbitrary_target() -> impl Strategy<Value = Target> {
         (
             0u8..6,
             prop::collection::btree_set(0u8..3, 0..3),
             0i32..2,
             any::<bool>(),
         )
-            .prop_map(|(name, regions, settle_seconds, more)| Target {
+            .prop_map(|(name, regions, settle_seconds, extra_key)| Target {
                 name: format!("t{name}"),
                 regions: regions.into_iter().map(|r| format!("r{r}")).collect(),
                 settle_seconds,
                 residue_days: None,
                 withhold: Vec::new(),
                 system: System::Redis {
-                    keys: if more {
+                    keys: if extra_key {
                         vec!["a:{id}".to_owned(), "b:{id}".to_owned()]
                     } else {
                         vec!["a:{id}".to_owned()]
@@ -65,18 +65,18 @@ mod tests {
             })
     }
 
-    fn targets() -> impl Strategy<Value = Vec<Target>> {
-        prop::collection::vec(target(), 0..8).prop_map(|all| {
-            let named: BTreeMap<_, _> = all.into_iter().map(|t| (t.name.clone(), t)).collect();
-            named.into_values().collect()
+    fn arbitrary_targets() -> impl Strategy<Value = Vec<Target>> {
+        prop::collection::vec(arbitrary_target(), 0..8).prop_map(|generated| {
+            let by_name: BTreeMap<_, _> = generated.into_iter().map(|t| (t.name.clone(), t)).collect();
+            by_name.into_values().collect()
         })
     }
 
-    fn apply(running: &mut BTreeMap<String, Target>, changes: Changes) {
-        for name in changes.end {
+    fn apply(running: &mut BTreeMap<String, Target>, diff: TargetDiff) {
+        for name in diff.to_stop {
             assert!(running.remove(&name).is_some(), "stopped a target that was not running");
         }
-        for target in changes.begin {
+        for target in diff.to_start {
             assert!(
                 running.insert(target.name.clone(), target).is_none(),
                 "two loops of one target"
@@ -86,24 +86,24 @@ mod tests {
 
     proptest! {
         #[test]
-        fn after_the_changes_there_is_one_loop_for_each_target_of_the_region(before in targets(), after in targets()) {
+        fn applying_diff_leaves_one_loop_per_target_in_region(before in arbitrary_targets(), after in arbitrary_targets()) {
             let mut running = BTreeMap::new();
-            apply(&mut running, changes(&BTreeMap::new(), &before, "r0"));
-            let kept = running.clone();
-            let next = changes(&running, &after, "r0");
+            apply(&mut running, diff_targets(&BTreeMap::new(), &before, "r0"));
+            let previous = running.clone();
+            let diff = diff_targets(&running, &after, "r0");
             for target in &after {
-                if kept.get(&target.name) == Some(target) && target.regions.contains(&"r0".to_owned()) {
-                    prop_assert!(!next.end.contains(&target.name), "an unchanged target was restarted");
+                if previous.get(&target.name) == Some(target) && target.regions.contains(&"r0".to_owned()) {
+                    prop_assert!(!diff.to_stop.contains(&target.name), "an unchanged target was restarted");
                 }
             }
-            apply(&mut running, next);
+            apply(&mut running, diff);
             let expected: BTreeMap<_, _> = after
                 .iter()
                 .filter(|t| t.regions.contains(&"r0".to_owned()))
                 .map(|t| (t.name.clone(), t.clone()))
                 .collect();
             prop_assert_eq!(&running, &expected);
-            prop_assert_eq!(changes(&running, &after, "r0"), Changes::default());
+            prop_assert_eq!(diff_targets(&running, &after, "r0"), TargetDiff::default());
         }
     }
 }

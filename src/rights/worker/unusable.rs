@@ -12,27 +12,27 @@ use domicile_connectors::{
 use domicile_ledger::model::{Evidence, Finding};
 
 /// A connector that fails every call.
-pub struct Unusable(TargetError);
+pub struct FailingConnector(TargetError);
 
-impl Unusable {
+impl FailingConnector {
     /// Creates a connector that fails with `cause`, which must not contain personal data.
     #[must_use]
-    pub fn new(why: &str) -> Self {
-        let words = format!("failed to initialize the connector for this target: {why}");
-        Self(TargetError::new(FailureReason::Refused, words))
+    pub fn new(cause: &str) -> Self {
+        let message = format!("failed to initialize the connector for this target: {cause}");
+        Self(TargetError::new(FailureReason::Refused, message))
     }
 
-    fn refuse<T: Send + 'static>(&self) -> BoxFuture<'_, Result<T, TargetError>> {
+    fn fail<T: Send + 'static>(&self) -> BoxFuture<'_, Result<T, TargetError>> {
         Box::pin(ready(Err(self.0.clone())))
     }
 }
 
-impl Connector for Unusable {
+impl Connector for FailingConnector {
     fn erase<'a>(
         &'a self,
         _: &'a [Subject<'a>],
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-        self.refuse()
+        self.fail()
     }
 
     fn probe<'a>(
@@ -40,7 +40,7 @@ impl Connector for Unusable {
         _: &'a [Subject<'a>],
         _: &'a [Evidence],
     ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
-        self.refuse()
+        self.fail()
     }
 
     fn export<'a>(
@@ -48,11 +48,11 @@ impl Connector for Unusable {
         _: Subject<'a>,
         _: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
-        self.refuse()
+        self.fail()
     }
 
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
-        self.refuse()
+        self.fail()
     }
 
     fn residue(&self) -> Option<Residue> {

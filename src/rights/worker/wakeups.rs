@@ -9,16 +9,16 @@ use tokio_util::sync::CancellationToken;
 
 /// The receiving side of the channel, with one clone per loop.
 #[derive(Clone, Debug)]
-pub struct Wakeups(watch::Receiver<()>);
+pub struct WakeupReceiver(watch::Receiver<()>);
 
 /// The sending side of the channel.
 #[derive(Debug)]
 pub struct WakeupSender(watch::Sender<()>);
 
 #[must_use]
-pub fn channel() -> (WakeupSender, Wakeups) {
+pub fn channel() -> (WakeupSender, WakeupReceiver) {
     let (sender, wakeups) = watch::channel(());
-    (WakeupSender(sender), Wakeups(wakeups))
+    (WakeupSender(sender), WakeupReceiver(wakeups))
 }
 
 impl WakeupSender {
@@ -28,8 +28,8 @@ impl WakeupSender {
     }
 
     /// Forwards notifications from the ledger's listener until `stop` is canceled.
-    pub async fn pass_on(self, listener: domicile_ledger::WorkListener, stop: CancellationToken) {
-        let pass_on = async {
+    pub async fn forward_notifications(self, listener: domicile_ledger::WorkListener, stop: CancellationToken) {
+        let forward = async {
             loop {
                 listener.notified().await;
                 self.wake();
@@ -37,15 +37,15 @@ impl WakeupSender {
         };
         tokio::select! {
             () = stop.cancelled() => {}
-            () = pass_on => {}
+            () = forward => {}
         }
     }
 }
 
-impl Wakeups {
+impl WakeupReceiver {
     /// Waits for the next notification. Returns immediately if one has arrived since the previous
     /// call.
-    pub async fn next(&mut self) {
+    pub async fn notified(&mut self) {
         if self.0.changed().await.is_err() {
             // The sender is dropped at shutdown. The loop keeps polling until it stops.
             std::future::pending::<()>().await;
@@ -59,17 +59,17 @@ mod tests {
     use futures::FutureExt as _;
 
     #[tokio::test]
-    async fn a_call_is_kept_for_who_was_busy_and_heard_once() {
+    async fn retains_and_coalesces_notifications() {
         let (sender, mut wakeups) = channel();
-        assert!(wakeups.next().now_or_never().is_none());
+        assert!(wakeups.notified().now_or_never().is_none());
         sender.wake();
         sender.wake();
         let mut other = wakeups.clone();
         for wakeups in [&mut wakeups, &mut other] {
-            assert!(wakeups.next().now_or_never().is_some());
-            assert!(wakeups.next().now_or_never().is_none());
+            assert!(wakeups.notified().now_or_never().is_some());
+            assert!(wakeups.notified().now_or_never().is_none());
         }
         drop(sender);
-        assert!(wakeups.next().now_or_never().is_none());
+        assert!(wakeups.notified().now_or_never().is_none());
     }
 }

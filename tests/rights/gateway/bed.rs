@@ -7,7 +7,7 @@ use std::sync::Arc;
 use domicile::api::names::rights::{Role, database, role};
 use domicile::ledger::workflow_file::{Target, Workflow};
 use domicile::ledger::{Ledger, migrate, roles};
-use domicile::rights::gateway::{self, Addresses};
+use domicile::rights::gateway::{self, ListenAddresses};
 use domicile::shared::postgres::StoreDatabase;
 use jiff::{Timestamp, ToSpan as _, tz::TimeZone};
 use serde_json::json;
@@ -162,7 +162,7 @@ impl Bed {
 
 /// A gateway task, which is aborted on drop.
 pub struct Gateway {
-    pub addresses: Addresses,
+    pub addresses: ListenAddresses,
     pub authority: String,
     pub stop: CancellationToken,
     pub task: JoinHandle<anyhow::Result<()>>,

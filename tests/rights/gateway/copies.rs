@@ -7,7 +7,7 @@ use std::time::Duration;
 use domicile::ledger::Ledger;
 use domicile::ledger::model::Evidence;
 use domicile::ledger::sealing::Keyring;
-use domicile::rights::pieces::{self, PIECE, Tag};
+use domicile::rights::pieces::{self, CHUNK_BYTES, FrameTag};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -31,15 +31,15 @@ pub(super) async fn export(bed: &Bed, worker: &Ledger, photo: &[u8]) {
         let key = keyring.chunk_key(step.step.request, step.key_epoch, &step.wrapped_key);
         let key = key.unwrap();
         let mut stream = Vec::new();
-        pieces::write(&mut stream, Tag::Collection, b"public.customer");
+        pieces::write_frame(&mut stream, FrameTag::Collection, b"public.customer");
         let row = json!({"id": CANARY, "note": "<script>alert(1)</script>"}).to_string();
-        pieces::write(&mut stream, Tag::Record, row.as_bytes());
-        pieces::write(&mut stream, Tag::File, b"../../photo.jpg");
-        for bytes in photo.chunks(PIECE) {
-            pieces::write(&mut stream, Tag::Bytes, bytes);
+        pieces::write_frame(&mut stream, FrameTag::Record, row.as_bytes());
+        pieces::write_frame(&mut stream, FrameTag::File, b"../../photo.jpg");
+        for bytes in photo.chunks(CHUNK_BYTES) {
+            pieces::write_frame(&mut stream, FrameTag::Bytes, bytes);
         }
         let mut n = 0;
-        for piece in stream.chunks(PIECE) {
+        for piece in stream.chunks(CHUNK_BYTES) {
             let sealed = key.encrypt(step.step.queue, n, piece).unwrap();
             worker
                 .store_chunk(step.step, step.lease, n, &sealed)

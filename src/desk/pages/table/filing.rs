@@ -15,10 +15,10 @@ use domicile_api::names::rights::FRONT_DESK;
 use domicile_ledger::model::PrivacyRequestKind;
 use domicile_ledger::sealing::Keyring;
 use domicile_ledger::{SubmitResult, LedgerError, MAX_SUBMISSIONS_PER_BATCH, EncryptedSubmission};
-use domicile_rights::gateway::delivery::Delivery;
-use domicile_rights::gateway::preparation::{Prepared, idempotency_key, prepare};
+use domicile_rights::gateway::delivery::DeliveryTracker;
+use domicile_rights::gateway::preparation::{PreparedSubmission, scoped_idempotency_key, prepare_submission};
 use domicile_rights::gateway::problem::Problem;
-use domicile_rights::gateway::validate::Sent as Way;
+use domicile_rights::gateway::validate::SubmissionMode as Way;
 use domicile_table::Understood;
 use domicile_table::requests::Request;
 use domicile_table::results::{self, Outcome, Submissions};
@@ -86,7 +86,7 @@ struct Answer {
     form: Sent,
     before: Option<String>,
     after: Option<String>,
-    delivery: Delivery,
+    delivery: DeliveryTracker,
     _place: OwnedSemaphorePermit,
 }
 
@@ -121,7 +121,7 @@ impl Work {
         place: OwnedSemaphorePermit,
     ) -> Result<Response, Box<Response>> {
         let (before, after) = outer(&self.visitor).parts(&self.desk, MARK, MARK)?;
-        let (delivery, _) = Delivery::new();
+        let (delivery, _) = DeliveryTracker::new();
         let answer = Answer {
             work: self,
             form,
@@ -176,10 +176,10 @@ impl Work {
 
     async fn file(
         &mut self,
-        prepared: Vec<((u32, PrivacyRequestKind), Result<Prepared, Problem>)>,
+        prepared: Vec<((u32, PrivacyRequestKind), Result<PreparedSubmission, Problem>)>,
     ) -> Result<(), LedgerError> {
         let ready = prepared.iter().filter_map(|(_, one)| one.as_ref().ok());
-        let sealed: Vec<EncryptedSubmission> = ready.map(|one| one.sealed.clone()).collect();
+        let sealed: Vec<EncryptedSubmission> = ready.map(|one| one.encrypted.clone()).collect();
         let filed = file_all(&self.desk, &self.visitor, &sealed).await?;
         let mut filed = filed.into_iter();
         for (key, one) in prepared {
@@ -238,7 +238,7 @@ impl Work {
 
 impl Answer {
     async fn next(mut self) -> Option<(Result<Bytes, Infallible>, Self)> {
-        self.delivery.moves();
+        self.delivery.record_progress();
         let piece = if let Some(before) = self.before.take() {
             before
         } else if !self.work.is_done() {
@@ -259,7 +259,7 @@ fn prepared(
     request: &Request,
     channel: &str,
     n: usize,
-) -> Result<Prepared, Problem> {
+) -> Result<PreparedSubmission, Problem> {
     let mut body = request.body(channel, &desk.rules.regimes, Timestamp::now());
     if desk.takes_another(request.kind, &request.laws) {
         body["needsApproval"] = true.into();
@@ -267,12 +267,12 @@ fn prepared(
     // Use the same idempotency key as `kubectl domicile file`, so that imports through the desk and
     // the CLI deduplicate against each other.
     let client = format!("user/system:serviceaccount:{}:{FRONT_DESK}", desk.namespace);
-    let key = idempotency_key(&client, &request.key());
-    prepare(body, Way::InBulk(n), Some(key), &desk.rules, keyring)
+    let key = scoped_idempotency_key(&client, &request.key());
+    prepare_submission(body, Way::Bulk(n), Some(key), &desk.rules, keyring)
 }
 
-fn outcome(filed: SubmitResult, prepared: &Prepared) -> Outcome {
-    let id = prepared.filing.id;
+fn outcome(filed: SubmitResult, prepared: &PreparedSubmission) -> Outcome {
+    let id = prepared.submission.id;
     let (reference, result) = match filed {
         SubmitResult::Duplicate(first) if first != id => (first, "filed before"),
         SubmitResult::Created | SubmitResult::Duplicate(_) => (id, "filed"),

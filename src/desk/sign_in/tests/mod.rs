@@ -46,7 +46,7 @@ impl Fixture {
         let server = Arc::new(ApiServer::default());
         let config = SignInConfig {
             client: server.client(),
-            subject: Subject {
+            subject: ReviewScope {
                 namespace: "records".into(),
                 workflow: "consumers".into(),
                 audiences: vec!["domicile".into()],

@@ -92,7 +92,7 @@ impl ProviderState {
 pub struct IdentityProvider {
     pub issuer: String,
     state: Mutex<ProviderState>,
-    _serving: watch::Sender<serve::Phase>,
+    _serving: watch::Sender<serve::ServerPhase>,
 }
 
 impl IdentityProvider {
@@ -111,12 +111,12 @@ impl IdentityProvider {
         write(&serving.join("tls.crt"), &made.cert.pem());
         write(&serving.join("tls.key"), &made.signing_key.serialize_pem());
         let files = tls::TlsFiles {
-            serving,
+            serving_dir: serving,
             ..tls::TlsFiles::default()
         };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let (keep, phase) = watch::channel(serve::Phase::Serving);
+        let (keep, phase) = watch::channel(serve::ServerPhase::Serving);
         // Auth0 sends `updated_at` as a string, contrary to the standard.
         let user = json!({
             "sub": "7", "email": "ada@example.com", "email_verified": true, "groups": ["staff", "team"],
@@ -137,13 +137,13 @@ impl IdentityProvider {
             .route("/realm/token", post(token))
             .route("/realm/userinfo", get(userinfo))
             .with_state(provider.clone());
-        let server = serve::Server {
+        let server = serve::HttpServer {
             listener,
-            tls: Some(tls::follow(files).unwrap()),
+            tls: Some(tls::load_and_watch(files).unwrap()),
             app,
-            bounds: serve::Bounds {
-                connections: 32,
-                age: Duration::from_secs(60),
+            limits: serve::ConnectionLimits {
+                max_connections: 32,
+                max_age: Duration::from_secs(60),
             },
             phase,
             metrics: None,

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::{Acceptance, HeldUp};
-use crate::gateway::validate::word;
+use crate::gateway::validate::wire_name;
 use domicile_ledger::model::Severity;
 use domicile_ledger::{LedgerCounts, ClosedCount, KindCount, RequestCount, RuleFinding, StepCount};
 
@@ -48,25 +48,25 @@ impl Tally {
     /// Returns the number of corrections and opt-outs that are waiting for a user to carry them
     /// out.
     #[must_use]
-    pub fn by_hand(&self) -> u64 {
-        let of = self.others.iter();
-        let of = of.filter(|o| o.state == "in-review" && o.kind != "access");
-        of.map(|o| o.count).sum()
+    pub fn awaiting_manual_execution(&self) -> u64 {
+        let matching = self.others.iter();
+        let matching = matching.filter(|o| o.state == "in-review" && o.kind != "access");
+        matching.map(|o| o.count).sum()
     }
 
     /// Returns the number of requests that are in review because no target had data on the data
     /// subject.
     #[must_use]
-    pub fn nobody_found(&self) -> u64 {
-        self.in_state("in-review")
-            .saturating_sub(self.by_hand() + self.held)
+    pub fn awaiting_no_match_review(&self) -> u64 {
+        self.count_in_state("in-review")
+            .saturating_sub(self.awaiting_manual_execution() + self.held)
     }
 
     /// Returns the number of requests in the given non-terminal state.
     #[must_use]
-    pub fn in_state(&self, state: &str) -> u64 {
-        let of = self.requests.iter().filter(|r| r.state == state);
-        of.map(|r| r.count).sum()
+    pub fn count_in_state(&self, state: &str) -> u64 {
+        let matching = self.requests.iter().filter(|r| r.state == state);
+        matching.map(|r| r.count).sum()
     }
 }
 
@@ -144,7 +144,7 @@ impl RuleTally {
     /// Returns whether the finding needs action: it is more than advice, and it is unaccepted or
     /// pending review.
     #[must_use]
-    pub fn is_serious(&self) -> bool {
+    pub fn needs_action(&self) -> bool {
         self.weight != "advice" && (self.accepted.is_none() || self.is_pending_review())
     }
 
@@ -212,97 +212,97 @@ pub struct TargetTally {
 impl TargetTally {
     /// Returns the number of steps that are not complete.
     #[must_use]
-    pub fn undone(&self) -> u64 {
+    pub fn pending_steps(&self) -> u64 {
         self.parked + self.ready + self.leased + self.waiting + self.settling
     }
 }
 
 impl From<LedgerCounts> for Tally {
-    fn from(c: LedgerCounts) -> Self {
+    fn from(counts: LedgerCounts) -> Self {
         Self {
-            at: c.at,
-            open: c.open(),
-            nearest_deadline: c.nearest_deadline(),
-            requests: c.requests.into_iter().map(StateTally::from).collect(),
-            others: c.non_erasures.into_iter().map(KindTally::from).collect(),
-            ended: c.recently_closed.into_iter().map(EndedTally::from).collect(),
-            targets: c.steps.into_iter().map(TargetTally::from).collect(),
-            held: c.held,
-            findings: c.findings.into_iter().map(RuleTally::from).collect(),
+            at: counts.at,
+            open: counts.open(),
+            nearest_deadline: counts.nearest_deadline(),
+            requests: counts.requests.into_iter().map(StateTally::from).collect(),
+            others: counts.non_erasures.into_iter().map(KindTally::from).collect(),
+            ended: counts.recently_closed.into_iter().map(EndedTally::from).collect(),
+            targets: counts.steps.into_iter().map(TargetTally::from).collect(),
+            held: counts.held,
+            findings: counts.findings.into_iter().map(RuleTally::from).collect(),
         }
     }
 }
 
 impl From<RequestCount> for StateTally {
-    fn from(r: RequestCount) -> Self {
+    fn from(count: RequestCount) -> Self {
         Self {
-            state: word(r.state),
-            count: r.count,
-            overdue: r.overdue,
-            within_day: r.within_day,
-            within_week: r.within_week,
-            within_month: r.within_month,
+            state: wire_name(count.state),
+            count: count.count,
+            overdue: count.overdue,
+            within_day: count.within_day,
+            within_week: count.within_week,
+            within_month: count.within_month,
         }
     }
 }
 
 impl From<KindCount> for KindTally {
-    fn from(k: KindCount) -> Self {
+    fn from(count: KindCount) -> Self {
         Self {
-            kind: word(k.kind),
-            state: word(k.state),
-            count: k.count,
-            overdue: k.overdue,
+            kind: wire_name(count.kind),
+            state: wire_name(count.state),
+            count: count.count,
+            overdue: count.overdue,
         }
     }
 }
 
 impl From<ClosedCount> for EndedTally {
-    fn from(e: ClosedCount) -> Self {
+    fn from(count: ClosedCount) -> Self {
         Self {
-            state: word(e.state),
-            count: e.count,
+            state: wire_name(count.state),
+            count: count.count,
         }
     }
 }
 
 impl From<RuleFinding> for RuleTally {
-    fn from(f: RuleFinding) -> Self {
+    fn from(rule_finding: RuleFinding) -> Self {
         Self {
-            target: f.target,
-            region: f.region,
-            weight: word(f.finding.severity),
-            about: (f.finding.severity == Severity::Omission).then(|| f.finding.name().to_owned()),
-            detail: f.finding.detail,
-            accepted: f.accepted.map(Acceptance::from),
+            target: rule_finding.target,
+            region: rule_finding.region,
+            weight: wire_name(rule_finding.finding.severity),
+            about: (rule_finding.finding.severity == Severity::Omission).then(|| rule_finding.finding.name().to_owned()),
+            detail: rule_finding.finding.detail,
+            accepted: rule_finding.accepted.map(Acceptance::from),
         }
     }
 }
 
 impl From<StepCount> for TargetTally {
-    fn from(s: StepCount) -> Self {
-        let held_up = if s.retired {
-            Some(HeldUp::retired(&s.target))
+    fn from(count: StepCount) -> Self {
+        let held_up = if count.retired {
+            Some(HeldUp::retired(&count.target))
         } else {
-            s.target_failure.map(HeldUp::from)
+            count.target_failure.map(HeldUp::from)
         };
         Self {
-            target: s.target,
-            regions: s.regions,
-            exports: s.exports,
-            parked: s.parked,
-            ready: s.ready,
-            leased: s.leased,
-            waiting: s.waiting,
-            settling: s.settling,
-            done: s.done,
-            failing: s.failing,
-            raised: s.at_risk,
-            overdue: s.overdue,
+            target: count.target,
+            regions: count.regions,
+            exports: count.exports,
+            parked: count.parked,
+            ready: count.ready,
+            leased: count.leased,
+            waiting: count.waiting,
+            settling: count.settling,
+            done: count.done,
+            failing: count.failing,
+            raised: count.at_risk,
+            overdue: count.overdue,
             held_up,
-            last_failure: s.last_failure.map(HeldUp::from),
+            last_failure: count.last_failure.map(HeldUp::from),
             next_try: None,
-            retired: s.retired,
+            retired: count.retired,
         }
     }
 }

@@ -11,20 +11,20 @@ use futures::FutureExt as _;
 use tracing::Instrument as _;
 use uuid::Uuid;
 
-use super::{Shared, act, id_of, patiently, unknown};
-use crate::gateway::archive::Contents;
+use super::{SharedGateway, apply_action, parse_request_id, with_ledger, request_not_found};
+use crate::gateway::archive::ArchiveContents;
 use crate::gateway::auth::{Caller, Verb};
-use crate::gateway::limits::Limits;
+use crate::gateway::limits::RequestLimiter;
 use crate::gateway::problem::{Problem, ProblemKind};
-use crate::gateway::sending::send;
-use crate::log_fields::call_is_about;
+use crate::gateway::sending::stream_archive;
+use crate::log_fields::record_request_id;
 use domicile_ledger::RequestAction;
 use domicile_ledger::model::{PrivacyRequestKind as Asked, RequestState as Stand};
 use domicile_rules::deadlines::receipt_date;
 
 /// Maximum number of concurrent archive downloads per gateway. Each takes a blocking thread and a
 /// few MiB of memory.
-pub const AT_A_TIME: usize = 4;
+pub const MAX_CONCURRENT_DOWNLOADS: usize = 4;
 
 /// Download the export archive of an access request.
 ///
@@ -47,42 +47,42 @@ pub const AT_A_TIME: usize = 4;
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn fetch(
-    State(gateway): State<Shared>,
+    State(gateway): State<SharedGateway>,
     Path(id): Path<String>,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let caller = gateway
         .admit(request.headers(), request.extensions().get(), Verb::Fetch)
         .await?;
-    Limits::none(&request)?;
-    let id = id_of(&id)?;
-    let view = patiently(
+    RequestLimiter::reject_large_body(&request)?;
+    let id = parse_request_id(&id)?;
+    let view = with_ledger(
         &gateway.settings,
         |ledger| async move { ledger.get_request(id).await },
     )
     .await?
-    .ok_or_else(unknown)?;
-    call_is_about(id);
+    .ok_or_else(request_not_found)?;
+    record_request_id(id);
     if view.kind != Asked::Access {
-        let why = "the request is not an access request, so it has no export archive";
-        return Err(Problem::new(ProblemKind::WrongState, why));
+        let reason = "the request is not an access request, so it has no export archive";
+        return Err(Problem::new(ProblemKind::WrongState, reason));
     }
-    let place = gateway.archives.clone().try_acquire_owned().map_err(|_| {
-        let why = format!("the gateway is already serving its maximum of {AT_A_TIME} concurrent archive downloads; retry later");
-        Problem::passing(ProblemKind::Overloaded, why, Duration::from_secs(10))
+    let permit = gateway.download_permits.clone().try_acquire_owned().map_err(|_| {
+        let reason = format!("the gateway is already serving its maximum of {MAX_CONCURRENT_DOWNLOADS} concurrent archive downloads; retry later");
+        Problem::retryable(ProblemKind::Overloaded, reason, Duration::from_secs(10))
     })?;
     let archive = match view.state {
         Stand::Ready => {
             // Write the audit log entry before any data is sent.
-            act(&gateway, id, &caller, &RequestAction::Fetch).await?;
-            patiently(&gateway.settings, |ledger| async move {
+            apply_action(&gateway, id, &caller, &RequestAction::Fetch).await?;
+            with_ledger(&gateway.settings, |ledger| async move {
                 ledger.get_archive(id).await
             })
             .await?
         }
-        open if !open.is_terminal() => {
-            let why = "the export archive is not ready yet: check the request's progress with GET /v1/requests/{id}";
-            return Err(Problem::new(ProblemKind::WrongState, why));
+        state if !state.is_terminal() => {
+            let reason = "the export archive is not ready yet: check the request's progress with GET /v1/requests/{id}";
+            return Err(Problem::new(ProblemKind::WrongState, reason));
         }
         _ => None,
     };
@@ -97,15 +97,15 @@ pub async fn fetch(
         .settings
         .keyring()
         .chunk_key(id, archive.key_epoch, &archive.wrapped_key)
-        .map_err(|why| {
-            tracing::error!(error = %why, "failed to open the export archive");
+        .map_err(|reason| {
+            tracing::error!(error = %reason, "failed to open the export archive");
             Problem::new(
                 ProblemKind::Internal,
-                format!("failed to open the export archive: {why}"),
+                format!("failed to open the export archive: {reason}"),
             )
         })?;
 
-    let contents = Contents {
+    let contents = ArchiveContents {
         request: id,
         received_at: view.received_at,
         received_on: receipt_date(&view.regimes, view.kind, view.received_at),
@@ -114,29 +114,29 @@ pub async fn fetch(
         omitted: view.export_omissions(),
     };
     let settings = gateway.settings.clone();
-    let fetch = move |lane, first| {
+    let fetch = move |queue, first| {
         let settings = settings.clone();
         async move {
-            let fetching = patiently(&settings, |ledger| async move {
-                ledger.read_chunks(id, lane, first).await
+            let chunks = with_ledger(&settings, |ledger| async move {
+                ledger.read_chunks(id, queue, first).await
             });
-            fetching.await.map_err(|problem| problem.detail)
+            chunks.await.map_err(|problem| problem.detail)
         }
         .boxed()
     };
-    let (response, arrived) = send(contents, key, Box::new(fetch), place);
-    let closing = async move {
-        if arrived.await.is_ok() {
-            close(&gateway, id, &caller).await;
+    let (response, delivered) = stream_archive(contents, key, Box::new(fetch), permit);
+    let close_on_delivery = async move {
+        if delivered.await.is_ok() {
+            close_delivered_request(&gateway, id, &caller).await;
         }
     };
-    tokio::spawn(closing.in_current_span());
+    tokio::spawn(close_on_delivery.in_current_span());
     Ok(response)
 }
 
 /// Closes the request after the caller has received the archive.
-async fn close(gateway: &Shared, id: Uuid, caller: &Caller) {
-    match act(gateway, id, caller, &RequestAction::Close { outcome: None }).await {
+async fn close_delivered_request(gateway: &SharedGateway, id: Uuid, caller: &Caller) {
+    match apply_action(gateway, id, caller, &RequestAction::Close { outcome: None }).await {
         Ok(_) => tracing::info!("export archive downloaded"),
         Err(_) => tracing::warn!(
             "failed to close the request after its export archive was downloaded; the request stays in state ready"

@@ -7,42 +7,42 @@ use axum::extract::{Path, Request as HttpRequest, State};
 use jiff::Timestamp;
 use uuid::Uuid;
 
-use super::{Shared, act, id_of, patiently, unknown};
+use super::{SharedGateway, apply_action, parse_request_id, with_ledger, request_not_found};
 use crate::gateway::answers::{
-    self, CONCLUSION_FIELDS, CONCLUSIONS, EXTENSION_FIELDS, EXTENSION_REASONS,
+    self, CONCLUSION_FIELDS, CONCLUSION_OUTCOMES, EXTENSION_FIELDS, EXTENSION_REASONS,
 };
 use crate::gateway::auth::{Caller, Verb};
-use crate::gateway::limits::{Limits, SINGLE};
+use crate::gateway::limits::{RequestLimiter, MAX_BODY_BYTES};
 use crate::gateway::problem::{Problem, ProblemKind};
-use crate::gateway::strict_json::Fields;
-use crate::gateway::validate::AHEAD_MAX;
-use crate::log_fields::call_is_about;
+use crate::gateway::strict_json::FieldReader;
+use crate::gateway::validate::MAX_CLOCK_SKEW;
+use crate::log_fields::record_request_id;
 use domicile_ledger::acts::Letter;
 use domicile_ledger::extension::extended_deadline;
 use domicile_ledger::model::RequestState as Stand;
 use domicile_ledger::{RequestAction, ActionOutcome, RequestView};
 
-type Answer = Result<Json<answers::Request>, Problem>;
+type ActionResponse = Result<Json<answers::Request>, Problem>;
 
 /// Admits the caller for an action that takes no body, and parses the request ID.
-async fn admitted(
-    gateway: &Shared,
+async fn admit_action(
+    gateway: &SharedGateway,
     id: &str,
     request: HttpRequest,
 ) -> Result<(Caller, Uuid), Problem> {
     let caller = gateway
         .admit(request.headers(), request.extensions().get(), Verb::Update)
         .await?;
-    Limits::none(&request)?;
-    Ok((caller, id_of(id)?))
+    RequestLimiter::reject_large_body(&request)?;
+    Ok((caller, parse_request_id(id)?))
 }
 
-async fn read(gateway: &Shared, id: Uuid) -> Result<RequestView, Problem> {
-    let view = patiently(
+async fn get_request(gateway: &SharedGateway, id: Uuid) -> Result<RequestView, Problem> {
+    let view = with_ledger(
         &gateway.settings,
         |ledger| async move { ledger.get_request(id).await },
     );
-    view.await?.ok_or_else(unknown)
+    view.await?.ok_or_else(request_not_found)
 }
 
 /// Withdraw a request.
@@ -64,16 +64,16 @@ async fn read(gateway: &Shared, id: Uuid) -> Result<RequestView, Problem> {
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn withdraw(
-    State(gateway): State<Shared>,
+    State(gateway): State<SharedGateway>,
     Path(id): Path<String>,
     request: HttpRequest,
-) -> Answer {
-    let (caller, id) = admitted(&gateway, &id, request).await?;
-    let changed = act(&gateway, id, &caller, &RequestAction::Withdraw).await?;
-    done(
+) -> ActionResponse {
+    let (caller, id) = admit_action(&gateway, &id, request).await?;
+    let action_outcome = apply_action(&gateway, id, &caller, &RequestAction::Withdraw).await?;
+    action_response(
         &gateway,
         id,
-        changed,
+        action_outcome,
         "it has already finished, or erasure has started and cannot be undone",
     )
     .await
@@ -100,19 +100,19 @@ pub async fn withdraw(
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn approve(
-    State(gateway): State<Shared>,
+    State(gateway): State<SharedGateway>,
     Path(id): Path<String>,
     request: HttpRequest,
-) -> Answer {
-    let (caller, id) = admitted(&gateway, &id, request).await?;
+) -> ActionResponse {
+    let (caller, id) = admit_action(&gateway, &id, request).await?;
     caller.authorize_decision()?;
-    let changed = act(&gateway, id, &caller, &RequestAction::Approve).await?;
-    if changed == ActionOutcome::Applied {
-        gateway.settings.wake();
+    let action_outcome = apply_action(&gateway, id, &caller, &RequestAction::Approve).await?;
+    if action_outcome == ActionOutcome::Applied {
+        gateway.settings.notify_workers();
     }
-    let too_late =
+    let conflict_detail =
         "it finished without being processed and can no longer be approved. Submit a new request";
-    done(&gateway, id, changed, too_late).await
+    action_response(&gateway, id, action_outcome, conflict_detail).await
 }
 
 /// Retry a request.
@@ -134,18 +134,18 @@ pub async fn approve(
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn retry(
-    State(gateway): State<Shared>,
+    State(gateway): State<SharedGateway>,
     Path(id): Path<String>,
     request: HttpRequest,
-) -> Answer {
-    let (caller, id) = admitted(&gateway, &id, request).await?;
-    let changed = act(&gateway, id, &caller, &RequestAction::Retry).await?;
-    if changed == ActionOutcome::Applied {
-        gateway.settings.wake();
+) -> ActionResponse {
+    let (caller, id) = admit_action(&gateway, &id, request).await?;
+    let action_outcome = apply_action(&gateway, id, &caller, &RequestAction::Retry).await?;
+    if action_outcome == ActionOutcome::Applied {
+        gateway.settings.notify_workers();
     }
-    let too_late = "it cannot be retried because it has finished or awaits approval. If it has finished, submit a new request. \
+    let conflict_detail = "it cannot be retried because it has finished or awaits approval. If it has finished, submit a new request. \
         Otherwise, approve it";
-    done(&gateway, id, changed, too_late).await
+    action_response(&gateway, id, action_outcome, conflict_detail).await
 }
 
 /// Close a request that awaits manual action.
@@ -177,24 +177,24 @@ pub async fn retry(
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn close(
-    State(gateway): State<Shared>,
+    State(gateway): State<SharedGateway>,
     Path(id): Path<String>,
     request: HttpRequest,
-) -> Answer {
+) -> ActionResponse {
     let caller = gateway
         .admit(request.headers(), request.extensions().get(), Verb::Update)
         .await?;
-    let id = id_of(&id)?;
-    let view = read(&gateway, id).await?;
-    call_is_about(id);
+    let id = parse_request_id(&id)?;
+    let view = get_request(&gateway, id).await?;
+    record_request_id(id);
     let outcome = if !view.kind.is_manual() {
-        Limits::none(&request)?;
+        RequestLimiter::reject_large_body(&request)?;
         None
     } else if request.body().is_end_stream() {
-        Some(conclusion(serde_json::json!({}))?)
+        Some(parse_conclusion(serde_json::json!({}))?)
     } else {
-        let (body, _room) = gateway.limits.json(request, SINGLE).await?;
-        Some(conclusion(body)?)
+        let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
+        Some(parse_conclusion(body)?)
     };
     if outcome == Some("refused") {
         caller.authorize_decision()?;
@@ -203,17 +203,17 @@ pub async fn close(
         caller.authorize_delivery()?;
     }
     let outcome = outcome.map(str::to_owned);
-    let changed = act(&gateway, id, &caller, &RequestAction::Close { outcome }).await?;
-    let left_out = answers::left_out(&view).filter(|_| view.state == Stand::InReview);
-    let too_late = match &left_out {
-        Some(why) => &why.detail,
+    let action_outcome = apply_action(&gateway, id, &caller, &RequestAction::Close { outcome }).await?;
+    let blocker = answers::omission_blocker(&view).filter(|_| view.state == Stand::InReview);
+    let conflict_detail = match &blocker {
+        Some(reason) => &reason.detail,
         None => {
             "only a request in state ready or in-review can be closed manually; other requests finish automatically once every target is \
              complete. If a target was added or its rules changed during the review, the request has reopened so that the target can be \
              searched"
         }
     };
-    done(&gateway, id, changed, too_late).await
+    action_response(&gateway, id, action_outcome, conflict_detail).await
 }
 
 /// Mark failing steps as superseded by a new request.
@@ -238,14 +238,14 @@ pub async fn close(
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn supersede(
-    State(gateway): State<Shared>,
+    State(gateway): State<SharedGateway>,
     Path(id): Path<String>,
     request: HttpRequest,
-) -> Answer {
-    let (caller, id) = admitted(&gateway, &id, request).await?;
-    let changed = act(&gateway, id, &caller, &RequestAction::Supersede).await?;
-    let too_late = "none of its steps is failing because of a missing identifier. Check the steps with GET /v1/requests/{id}";
-    done(&gateway, id, changed, too_late).await
+) -> ActionResponse {
+    let (caller, id) = admit_action(&gateway, &id, request).await?;
+    let action_outcome = apply_action(&gateway, id, &caller, &RequestAction::Supersede).await?;
+    let conflict_detail = "none of its steps is failing because of a missing identifier. Check the steps with GET /v1/requests/{id}";
+    action_response(&gateway, id, action_outcome, conflict_detail).await
 }
 
 /// Record the final response.
@@ -268,19 +268,19 @@ pub async fn supersede(
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn responded(
-    State(gateway): State<Shared>,
+    State(gateway): State<SharedGateway>,
     Path(id): Path<String>,
     request: HttpRequest,
-) -> Answer {
-    let (caller, id) = admitted(&gateway, &id, request).await?;
-    let changed = if read(&gateway, id).await?.state.is_terminal() {
+) -> ActionResponse {
+    let (caller, id) = admit_action(&gateway, &id, request).await?;
+    let action_outcome = if get_request(&gateway, id).await?.state.is_terminal() {
         let letter = Letter::Answer;
-        act(&gateway, id, &caller, &RequestAction::Letter { letter }).await?
+        apply_action(&gateway, id, &caller, &RequestAction::Letter { letter }).await?
     } else {
         ActionOutcome::TooLate
     };
-    let still_open = "it is still open. Record the final response after the request has finished (`closedAt` is set)";
-    done(&gateway, id, changed, still_open).await
+    let conflict_detail = "it is still open. Record the final response after the request has finished (`closedAt` is set)";
+    action_response(&gateway, id, action_outcome, conflict_detail).await
 }
 
 /// Extend a request's deadline.
@@ -307,98 +307,98 @@ pub async fn responded(
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn extend(
-    State(gateway): State<Shared>,
+    State(gateway): State<SharedGateway>,
     Path(id): Path<String>,
     request: HttpRequest,
-) -> Answer {
+) -> ActionResponse {
     let caller = gateway
         .admit(request.headers(), request.extensions().get(), Verb::Update)
         .await?;
-    let id = id_of(&id)?;
-    let (body, _room) = gateway.limits.json(request, SINGLE).await?;
-    let (notice, reason) = extension(body)?;
-    let view = read(&gateway, id).await?;
-    call_is_about(id);
-    let too_late =
+    let id = parse_request_id(&id)?;
+    let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
+    let (notice_sent_at, reason) = parse_extension(body)?;
+    let view = get_request(&gateway, id).await?;
+    record_request_id(id);
+    let conflict_detail =
         "it has finished, or its deadline was already extended (only one extension is allowed)";
     if view.state.is_terminal() {
-        return done(&gateway, id, ActionOutcome::TooLate, too_late).await;
+        return action_response(&gateway, id, ActionOutcome::TooLate, conflict_detail).await;
     }
     let to = match view.extended_to {
         // Already extended. The ledger distinguishes a retry of the same call from a second
         // extension.
         Some(to) => to,
-        None => extended(&view, notice, Timestamp::now())?,
+        None => compute_extension(&view, notice_sent_at, Timestamp::now())?,
     };
     let reason = reason.to_owned();
-    let changed = act(&gateway, id, &caller, &RequestAction::Extend { to, reason }).await?;
-    done(&gateway, id, changed, too_late).await
+    let action_outcome = apply_action(&gateway, id, &caller, &RequestAction::Extend { to, reason }).await?;
+    action_response(&gateway, id, action_outcome, conflict_detail).await
 }
 
 /// Parses the body of a `close` call and returns the outcome of the manually executed request.
-fn conclusion(body: serde_json::Value) -> Result<&'static str, Problem> {
+fn parse_conclusion(body: serde_json::Value) -> Result<&'static str, Problem> {
     let mut faults = Vec::new();
-    let Some(mut fields) = Fields::of(body, String::new(), &mut faults) else {
-        return Err(Problem::of(faults));
+    let Some(mut fields) = FieldReader::new(body, String::new(), &mut faults) else {
+        return Err(Problem::from_faults(faults));
     };
-    let outcome = fields.word("outcome", CONCLUSIONS, &mut faults);
-    fields.done(CONCLUSION_FIELDS, &mut faults);
+    let outcome = fields.take_enum("outcome", CONCLUSION_OUTCOMES, &mut faults);
+    fields.reject_unknown(CONCLUSION_FIELDS, &mut faults);
     match outcome {
         Some(outcome) if faults.is_empty() => Ok(outcome),
-        _ => Err(Problem::of(faults)),
+        _ => Err(Problem::from_faults(faults)),
     }
 }
 
 /// Parses the body of an `extend` call and returns the time of the notice and the reason.
-fn extension(body: serde_json::Value) -> Result<(Timestamp, &'static str), Problem> {
+fn parse_extension(body: serde_json::Value) -> Result<(Timestamp, &'static str), Problem> {
     let mut faults = Vec::new();
-    let Some(mut fields) = Fields::of(body, String::new(), &mut faults) else {
-        return Err(Problem::of(faults));
+    let Some(mut fields) = FieldReader::new(body, String::new(), &mut faults) else {
+        return Err(Problem::from_faults(faults));
     };
-    let notice = fields.time("noticeSentAt", &mut faults);
-    if notice.is_none() && faults.is_empty() {
-        fields.missing(
+    let notice_sent_at = fields.take_timestamp("noticeSentAt", &mut faults);
+    if notice_sent_at.is_none() && faults.is_empty() {
+        fields.report_missing(
             "noticeSentAt",
             "specify when the data subject was notified of the extension",
             &mut faults,
         );
     }
-    let reason = fields.word("reason", EXTENSION_REASONS, &mut faults);
-    fields.done(EXTENSION_FIELDS, &mut faults);
-    match (notice, reason) {
-        (Some(notice), Some(reason)) if faults.is_empty() => Ok((notice, reason)),
-        _ => Err(Problem::of(faults)),
+    let reason = fields.take_enum("reason", EXTENSION_REASONS, &mut faults);
+    fields.reject_unknown(EXTENSION_FIELDS, &mut faults);
+    match (notice_sent_at, reason) {
+        (Some(notice_sent_at), Some(reason)) if faults.is_empty() => Ok((notice_sent_at, reason)),
+        _ => Err(Problem::from_faults(faults)),
     }
 }
 
 /// Returns the extended deadline that the request's regimes permit.
-fn extended(view: &RequestView, notice: Timestamp, now: Timestamp) -> Result<Timestamp, Problem> {
+fn compute_extension(view: &RequestView, notice_sent_at: Timestamp, now: Timestamp) -> Result<Timestamp, Problem> {
     // Tolerate a client clock that is slightly ahead.
-    let ahead = notice.duration_since(now);
-    let told = if ahead.is_positive() && ahead.unsigned_abs() <= AHEAD_MAX {
+    let skew = notice_sent_at.duration_since(now);
+    let notified_at = if skew.is_positive() && skew.unsigned_abs() <= MAX_CLOCK_SKEW {
         now
     } else {
-        notice
+        notice_sent_at
     };
-    extended_deadline(view, told, now).map_err(|why| Problem::new(ProblemKind::NoExtension, why))
+    extended_deadline(view, notified_at, now).map_err(|reason| Problem::new(ProblemKind::ExtensionNotAllowed, reason))
 }
 
 /// Converts the outcome of an action to a response: the current request on success, and a problem
 /// otherwise. `conflict_detail` explains why the request's state does not allow the action.
-pub(super) async fn done(gateway: &Shared, id: Uuid, changed: ActionOutcome, too_late: &str) -> Answer {
-    if changed != ActionOutcome::NotFound {
-        call_is_about(id);
+pub(super) async fn action_response(gateway: &SharedGateway, id: Uuid, action_outcome: ActionOutcome, conflict_detail: &str) -> ActionResponse {
+    if action_outcome != ActionOutcome::NotFound {
+        record_request_id(id);
     }
-    match changed {
-        ActionOutcome::NotFound => Err(unknown()),
+    match action_outcome {
+        ActionOutcome::NotFound => Err(request_not_found()),
         ActionOutcome::SelfApprovalDenied => Err(Problem::new(
             ProblemKind::WrongState,
             "the request was not changed: you submitted it, so another user must approve it",
         )),
         ActionOutcome::TooLate => Err(Problem::new(
             ProblemKind::WrongState,
-            format!("the request was not changed: {too_late}"),
+            format!("the request was not changed: {conflict_detail}"),
         )),
-        ActionOutcome::Applied | ActionOutcome::AlreadyApplied => Ok(Json(read(gateway, id).await?.into())),
+        ActionOutcome::Applied | ActionOutcome::AlreadyApplied => Ok(Json(get_request(gateway, id).await?.into())),
     }
 }

@@ -8,52 +8,52 @@ use serde_json::Value;
 use std::num::NonZeroU32;
 use tokio::time::Instant;
 
-use super::{LEDGER, Shared, only, patiently};
+use super::{LEDGER_TIMEOUT, SharedGateway, single_header, with_ledger};
 use crate::gateway::answers::{self, BULK_ITEM_FIELDS, BulkResult, ItemResult};
 use crate::gateway::auth::Caller;
-use crate::gateway::group_commit::log_new;
-use crate::gateway::limits::{BULK, SINGLE};
-use crate::gateway::metrics::{FilingOutcome, Labels};
-use crate::gateway::preparation::{self, Prepared, idempotency_key};
+use crate::gateway::group_commit::log_accepted;
+use crate::gateway::limits::{MAX_BULK_BODY_BYTES, MAX_BODY_BYTES};
+use crate::gateway::metrics::{SubmissionOutcome, SubmissionLabels};
+use crate::gateway::preparation::{self, PreparedSubmission, scoped_idempotency_key};
 use crate::gateway::problem::{Fault, Problem, ProblemKind};
-use crate::gateway::strict_json::Fields;
-use crate::gateway::validate::{self, Sent};
-use crate::log_fields::call_is_about;
+use crate::gateway::strict_json::FieldReader;
+use crate::gateway::validate::{self, SubmissionMode};
+use crate::log_fields::record_request_id;
 use domicile_ledger::sealing::Keyring;
 use domicile_ledger::workflow_file::Workflow;
 use domicile_ledger::{SubmitResult, EncryptedSubmission};
 
 /// Maximum number of requests in a bulk submission.
-pub const BULK_MAX: usize = 1000;
+pub const MAX_BULK_REQUESTS: usize = 1000;
 
 /// A prepared submission with its metric labels.
-struct Counted {
-    it: Prepared,
-    labels: Labels,
+struct PendingSubmission {
+    prepared: PreparedSubmission,
+    labels: SubmissionLabels,
     /// The request awaits approval at the caller's choice and not under the two-person rule, so the caller may approve it.
     self_approvable: bool,
 }
 
 /// Validates and encrypts a submission, and applies the two-person rule to staff.
-fn prepare(
+fn prepare_for_caller(
     body: Value,
-    sent: Sent,
+    mode: SubmissionMode,
     key: Option<&str>,
     caller: &Caller,
     workflow: &Workflow,
     keyring: &Keyring,
-) -> Result<Counted, Problem> {
-    let key = key.map(|key| idempotency_key(&caller.name, key));
-    let mut it = preparation::prepare(body, sent, key, workflow, keyring)?;
-    let second_person = caller.staff.is_some()
-        && workflow.requires_two_person_approval(it.filing.kind, &it.filing.regimes);
-    let self_approvable = it.filing.needs_approval && !second_person;
+) -> Result<PendingSubmission, Problem> {
+    let key = key.map(|key| scoped_idempotency_key(&caller.name, key));
+    let mut prepared = preparation::prepare_submission(body, mode, key, workflow, keyring)?;
+    let two_person_rule = caller.staff.is_some()
+        && workflow.requires_two_person_approval(prepared.submission.kind, &prepared.submission.regimes);
+    let self_approvable = prepared.submission.needs_approval && !two_person_rule;
     // Set after the content hash is computed: a retry must still match if the rule or the caller's role changed in between.
-    it.filing.needs_approval |= second_person;
-    it.sealed.needs_approval |= second_person;
-    let labels = Labels::of(&it.filing, it.clocks.governing);
-    Ok(Counted {
-        it,
+    prepared.submission.needs_approval |= two_person_rule;
+    prepared.encrypted.needs_approval |= two_person_rule;
+    let labels = SubmissionLabels::new(&prepared.submission, prepared.deadlines.governing);
+    Ok(PendingSubmission {
+        prepared,
         labels,
         self_approvable,
     })
@@ -61,31 +61,31 @@ fn prepare(
 
 /// Submits the requests in one transaction. If the caller is staff, each request gets an audit log
 /// entry.
-async fn submit(
-    gateway: &Shared,
+async fn submit_all(
+    gateway: &SharedGateway,
     caller: &Caller,
-    requests: &[&Counted],
+    requests: &[&PendingSubmission],
 ) -> Result<Vec<SubmitResult>, Problem> {
-    let sealed: Vec<EncryptedSubmission> = requests.iter().map(|r| r.it.sealed.clone()).collect();
+    let encrypted: Vec<EncryptedSubmission> = requests.iter().map(|r| r.prepared.encrypted.clone()).collect();
     if caller.staff.is_none() {
-        let until = Instant::now() + LEDGER;
-        return Ok(gateway.group_commit.file_together(sealed, until).await?);
+        let deadline = Instant::now() + LEDGER_TIMEOUT;
+        return Ok(gateway.group_commit.submit_batch(encrypted, deadline).await?);
     }
     let self_approvable = requests.iter().filter(|r| r.self_approvable);
-    let self_approvable: Vec<_> = self_approvable.map(|r| r.it.filing.id).collect();
+    let self_approvable: Vec<_> = self_approvable.map(|r| r.prepared.submission.id).collect();
     let workflow = gateway.settings.workflow();
-    let (sealed, targets, self_approvable) = (&sealed, &workflow.targets, &self_approvable);
-    let filed = patiently(&gateway.settings, |ledger| async move {
+    let (encrypted, targets, self_approvable) = (&encrypted, &workflow.targets, &self_approvable);
+    let results = with_ledger(&gateway.settings, |ledger| async move {
         ledger
-            .submit_audited(sealed, targets, &caller.name, self_approvable)
+            .submit_audited(encrypted, targets, &caller.name, self_approvable)
             .await
     })
     .await?;
-    log_new(sealed, &filed);
-    Ok(filed)
+    log_accepted(encrypted, &results);
+    Ok(results)
 }
 
-fn key_reused() -> Problem {
+fn key_reused_problem() -> Problem {
     Problem::new(
         ProblemKind::KeyReused,
         "the Idempotency-Key was already used for a request with different content, so nothing was submitted. Use a unique key for \
@@ -118,52 +118,52 @@ fn key_reused() -> Problem {
     ),
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
-pub async fn one(State(gateway): State<Shared>, request: HttpRequest) -> Result<Response, Problem> {
-    let began = Instant::now();
+pub async fn one(State(gateway): State<SharedGateway>, request: HttpRequest) -> Result<Response, Problem> {
+    let started_at = Instant::now();
     let caller = gateway
-        .admit_filing(request.headers(), request.extensions().get())
+        .admit_submission(request.headers(), request.extensions().get())
         .await?;
-    let key = only(request.headers(), "idempotency-key")?
-        .map(validate::key)
+    let key = single_header(request.headers(), "idempotency-key")?
+        .map(validate::parse_idempotency_key)
         .transpose()
-        .map_err(|why| Problem::new(ProblemKind::MalformedRequest, why))?;
-    let (body, room) = gateway.limits.json(request, SINGLE).await?;
-    let prepared = prepare(
+        .map_err(|reason| Problem::new(ProblemKind::MalformedRequest, reason))?;
+    let (body, body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
+    let pending = prepare_for_caller(
         body,
-        Sent::Alone,
+        SubmissionMode::Single,
         key.as_deref(),
         &caller,
         &gateway.settings.workflow(),
         &gateway.settings.keyring(),
     )?;
-    drop(room);
+    drop(body_permit);
     // A group commit mixes callers, so it cannot name the submitter in the audit log.
-    let filed = if caller.staff.is_some() {
-        let filed = submit(&gateway, &caller, &[&prepared]).await;
-        filed.and_then(|mut filed| filed.pop().ok_or_else(super::broken))
+    let result = if caller.staff.is_some() {
+        let result = submit_all(&gateway, &caller, &[&pending]).await;
+        result.and_then(|mut result| result.pop().ok_or_else(super::ledger_rejected))
     } else {
-        let filed = gateway
+        let result = gateway
             .group_commit
-            .file(prepared.it.sealed, Instant::now() + LEDGER);
-        filed.await.map_err(Problem::from)
+            .submit(pending.prepared.encrypted, Instant::now() + LEDGER_TIMEOUT);
+        result.await.map_err(Problem::from)
     };
-    let Prepared { filing, clocks, .. } = prepared.it;
-    let (metrics, labels, id) = (&gateway.metrics, &prepared.labels, filing.id);
-    let filed = filed.inspect_err(|_| metrics.filed(labels, FilingOutcome::Unavailable))?;
-    match filed {
+    let PreparedSubmission { submission, deadlines, .. } = pending.prepared;
+    let (metrics, labels, id) = (&gateway.metrics, &pending.labels, submission.id);
+    let result = result.inspect_err(|_| metrics.record_submission(labels, SubmissionOutcome::Unavailable))?;
+    match result {
         SubmitResult::Conflict(_) => {
-            metrics.filed(labels, FilingOutcome::Conflict);
-            Err(key_reused())
+            metrics.record_submission(labels, SubmissionOutcome::Conflict);
+            Err(key_reused_problem())
         }
-        SubmitResult::Duplicate(first) if first != id => {
-            call_is_about(first);
-            metrics.filed(labels, FilingOutcome::Repeated);
-            let view = patiently(&gateway.settings, |ledger| async move {
-                ledger.get_request(first).await
+        SubmitResult::Duplicate(original_id) if original_id != id => {
+            record_request_id(original_id);
+            metrics.record_submission(labels, SubmissionOutcome::Repeated);
+            let view = with_ledger(&gateway.settings, |ledger| async move {
+                ledger.get_request(original_id).await
             })
             .await?
-            .ok_or_else(super::unknown)?;
-            Ok(answer(StatusCode::OK, view.into()))
+            .ok_or_else(super::request_not_found)?;
+            Ok(response_with_location(StatusCode::OK, view.into()))
         }
         // A duplicate with its own ID is also new: an earlier attempt committed, but its response
         // was lost.
@@ -171,18 +171,18 @@ pub async fn one(State(gateway): State<Shared>, request: HttpRequest) -> Result<
             // Only the debug-level completion line uses the span field, and there may be thousands
             // of submissions per second.
             if tracing::enabled!(tracing::Level::DEBUG) {
-                call_is_about(id);
+                record_request_id(id);
             }
-            metrics.filed(labels, FilingOutcome::Accepted);
-            metrics.accepted_after(began.elapsed());
-            gateway.settings.wake();
-            let request = answers::Request::filed(&filing, &clocks);
-            Ok(answer(StatusCode::CREATED, request))
+            metrics.record_submission(labels, SubmissionOutcome::Accepted);
+            metrics.observe_accept_duration(started_at.elapsed());
+            gateway.settings.notify_workers();
+            let request = answers::Request::from_submission(&submission, &deadlines);
+            Ok(response_with_location(StatusCode::CREATED, request))
         }
     }
 }
 
-fn answer(status: StatusCode, request: answers::Request) -> Response {
+fn response_with_location(status: StatusCode, request: answers::Request) -> Response {
     let location = format!("/v1/requests/{}", request.id);
     (status, [(header::LOCATION, location)], Json(request)).into_response()
 }
@@ -208,29 +208,29 @@ fn answer(status: StatusCode, request: answers::Request) -> Response {
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn bulk(
-    State(gateway): State<Shared>,
+    State(gateway): State<SharedGateway>,
     request: HttpRequest,
 ) -> Result<Json<BulkResult>, Problem> {
-    let began = Instant::now();
+    let started_at = Instant::now();
     let caller = gateway
-        .admit_filing(request.headers(), request.extensions().get())
+        .admit_submission(request.headers(), request.extensions().get())
         .await?;
-    let (body, room) = gateway.limits.json(request, BULK).await?;
-    let items = items(body)?;
-    let more = u32::try_from(items.len().saturating_sub(1)).unwrap_or(u32::MAX);
-    if let Some(more) = NonZeroU32::new(more) {
-        gateway.limits.count(&caller, more)?;
+    let (body, body_permit) = gateway.limiter.read_json(request, MAX_BULK_BODY_BYTES).await?;
+    let items = parse_bulk_items(body)?;
+    let extra_requests = u32::try_from(items.len().saturating_sub(1)).unwrap_or(u32::MAX);
+    if let Some(extra_requests) = NonZeroU32::new(extra_requests) {
+        gateway.limiter.check_rate(&caller, extra_requests)?;
     }
     let (workflow, keyring) = (gateway.settings.workflow(), gateway.settings.keyring());
     let submitter = caller.clone();
-    let prepare_all = move || -> Vec<Result<Counted, Problem>> {
+    let prepare_all = move || -> Vec<Result<PendingSubmission, Problem>> {
         items
             .into_iter()
             .enumerate()
             .map(|(n, item)| {
-                let (body, key) = parts_of(item, n)?;
-                let sent = Sent::InBulk(n);
-                prepare(body, sent, key.as_deref(), &caller, &workflow, &keyring)
+                let (body, key) = parse_bulk_item(item, n)?;
+                let mode = SubmissionMode::Bulk(n);
+                prepare_for_caller(body, mode, key.as_deref(), &caller, &workflow, &keyring)
             })
             .collect()
     };
@@ -243,153 +243,153 @@ pub async fn bulk(
                 "failed to prepare the bulk submission because of an internal error; nothing was submitted",
             )
         })?;
-    drop(room);
-    let valid: Vec<&Counted> = prepared.iter().flatten().collect();
-    let filed = if valid.is_empty() {
+    drop(body_permit);
+    let valid: Vec<&PendingSubmission> = prepared.iter().flatten().collect();
+    let results = if valid.is_empty() {
         Vec::new()
     } else {
-        submit(&gateway, &submitter, &valid)
+        submit_all(&gateway, &submitter, &valid)
             .await
             .inspect_err(|_| {
                 for p in &valid {
-                    gateway.metrics.filed(&p.labels, FilingOutcome::Unavailable);
+                    gateway.metrics.record_submission(&p.labels, SubmissionOutcome::Unavailable);
                 }
             })?
     };
-    let result = result(prepared, filed, &gateway, began);
+    let result = build_bulk_result(prepared, results, &gateway, started_at);
     if result.accepted > 0 {
-        gateway.settings.wake();
+        gateway.settings.notify_workers();
     }
     Ok(Json(result))
 }
 
 /// Extracts the list of items from a bulk body and checks its length.
-fn items(body: Value) -> Result<Vec<Value>, Problem> {
+fn parse_bulk_items(body: Value) -> Result<Vec<Value>, Problem> {
     let mut faults = Vec::new();
-    let items = Fields::of(body, String::new(), &mut faults).and_then(|mut fields| {
-        let items = fields.array("requests", &mut faults);
+    let items = FieldReader::new(body, String::new(), &mut faults).and_then(|mut fields| {
+        let items = fields.take_array("requests", &mut faults);
         if items.is_none() && faults.is_empty() {
-            fields.missing(
+            fields.report_missing(
                 "requests",
                 "provide an array of 1 to 1,000 requests",
                 &mut faults,
             );
         }
-        fields.done(&["requests"], &mut faults);
+        fields.reject_unknown(&["requests"], &mut faults);
         items
     });
     if let Some(n) = items.as_ref().map(Vec::len)
-        && !(1..=BULK_MAX).contains(&n)
+        && !(1..=MAX_BULK_REQUESTS).contains(&n)
     {
         let detail = format!(
-            "a bulk submission must contain 1 to {BULK_MAX} requests, but this one has {n}; split larger lists into \
+            "a bulk submission must contain 1 to {MAX_BULK_REQUESTS} requests, but this one has {n}; split larger lists into \
              several submissions"
         );
         faults.push(Fault::new(ProblemKind::Invalid, "/requests", detail));
     }
     match items {
         Some(items) if faults.is_empty() => Ok(items),
-        _ => Err(Problem::of(faults)),
+        _ => Err(Problem::from_faults(faults)),
     }
 }
 
 /// Splits item `n` of a bulk submission into its request body and its idempotency key.
-fn parts_of(item: Value, n: usize) -> Result<(Value, Option<String>), Problem> {
+fn parse_bulk_item(item: Value, n: usize) -> Result<(Value, Option<String>), Problem> {
     let mut faults = Vec::new();
-    let at = format!("/requests/{n}");
-    let Some(mut fields) = Fields::of(item, at, &mut faults) else {
-        return Err(Problem::of(faults));
+    let item_pointer = format!("/requests/{n}");
+    let Some(mut fields) = FieldReader::new(item, item_pointer, &mut faults) else {
+        return Err(Problem::from_faults(faults));
     };
     let key = fields
-        .string("idempotencyKey", &mut faults)
-        .map(|text| validate::key(&text));
-    if let Some(Err(why)) = &key {
+        .take_string("idempotencyKey", &mut faults)
+        .map(|text| validate::parse_idempotency_key(&text));
+    if let Some(Err(reason)) = &key {
         let pointer = fields.pointer("idempotencyKey");
-        faults.push(Fault::new(ProblemKind::Invalid, pointer, why));
+        faults.push(Fault::new(ProblemKind::Invalid, pointer, reason));
     }
     let request = fields.take("request");
     if request.is_none() {
-        fields.missing(
+        fields.report_missing(
             "request",
             "provide an object in the same format as the body of POST /v1/requests",
             &mut faults,
         );
     }
-    fields.done(BULK_ITEM_FIELDS, &mut faults);
+    fields.reject_unknown(BULK_ITEM_FIELDS, &mut faults);
     match request {
         Some(request) if faults.is_empty() => Ok((request, key.and_then(Result::ok))),
-        _ => Err(Problem::of(faults)),
+        _ => Err(Problem::from_faults(faults)),
     }
 }
 
 /// Builds the bulk response and records metrics. `submit_results` has one entry for each `Ok` item
 /// of `prepared`, in the same order.
-fn result(
-    prepared: Vec<Result<Counted, Problem>>,
-    filed: Vec<SubmitResult>,
+fn build_bulk_result(
+    prepared: Vec<Result<PendingSubmission, Problem>>,
+    submit_results: Vec<SubmitResult>,
     gateway: &super::Gateway,
-    began: Instant,
+    started_at: Instant,
 ) -> BulkResult {
-    let (mut filed, took) = (filed.into_iter(), began.elapsed());
-    let mut all = BulkResult {
+    let (mut submit_results, elapsed) = (submit_results.into_iter(), started_at.elapsed());
+    let mut response = BulkResult {
         accepted: 0,
         repeated: 0,
         refused: 0,
         results: Vec::with_capacity(prepared.len()),
     };
-    let refused = |problem: Problem| {
-        gateway.metrics.refused(problem.kind);
+    let reject = |problem: Problem| {
+        gateway.metrics.record_problem(problem.kind);
         ItemResult {
             status: problem.kind.status(),
             id: None,
             answer_by: None,
             awaiting_approval: false,
-            problem: Some(problem.document()),
+            problem: Some(problem.to_document()),
         }
     };
     for item in prepared {
-        let one = match item {
+        let item_result = match item {
             Err(problem) => {
-                all.refused += 1;
-                refused(problem)
+                response.refused += 1;
+                reject(problem)
             }
-            Ok(p) => match filed.next() {
-                Some(SubmitResult::Duplicate(first)) if first != p.it.filing.id => {
-                    all.repeated += 1;
-                    gateway.metrics.filed(&p.labels, FilingOutcome::Repeated);
+            Ok(pending) => match submit_results.next() {
+                Some(SubmitResult::Duplicate(original_id)) if original_id != pending.prepared.submission.id => {
+                    response.repeated += 1;
+                    gateway.metrics.record_submission(&pending.labels, SubmissionOutcome::Repeated);
                     ItemResult {
                         status: 200,
-                        id: Some(first),
+                        id: Some(original_id),
                         answer_by: None,
                         awaiting_approval: false,
                         problem: None,
                     }
                 }
                 Some(SubmitResult::Created | SubmitResult::Duplicate(_)) => {
-                    all.accepted += 1;
-                    gateway.metrics.filed(&p.labels, FilingOutcome::Accepted);
-                    gateway.metrics.accepted_after(took);
+                    response.accepted += 1;
+                    gateway.metrics.record_submission(&pending.labels, SubmissionOutcome::Accepted);
+                    gateway.metrics.observe_accept_duration(elapsed);
                     ItemResult {
                         status: 201,
-                        id: Some(p.it.filing.id),
-                        answer_by: Some(p.it.clocks.answer_by),
-                        awaiting_approval: p.it.filing.needs_approval,
+                        id: Some(pending.prepared.submission.id),
+                        answer_by: Some(pending.prepared.deadlines.answer_by),
+                        awaiting_approval: pending.prepared.submission.needs_approval,
                         problem: None,
                     }
                 }
                 Some(SubmitResult::Conflict(_)) => {
-                    all.refused += 1;
-                    gateway.metrics.filed(&p.labels, FilingOutcome::Conflict);
-                    refused(key_reused())
+                    response.refused += 1;
+                    gateway.metrics.record_submission(&pending.labels, SubmissionOutcome::Conflict);
+                    reject(key_reused_problem())
                 }
                 // Unreachable: the ledger returns one result per submission.
                 None => {
-                    all.refused += 1;
-                    refused(super::broken())
+                    response.refused += 1;
+                    reject(super::ledger_rejected())
                 }
             },
         };
-        all.results.push(one);
+        response.results.push(item_result);
     }
-    all
+    response
 }

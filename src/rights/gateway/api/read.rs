@@ -12,23 +12,23 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
-use super::{LEDGER, Shared, id_of, patiently, unknown};
+use super::{LEDGER_TIMEOUT, SharedGateway, parse_request_id, with_ledger, request_not_found};
 use crate::gateway::answers::{self, Entry, Page, Tally};
 use crate::gateway::auth::Verb;
 use crate::gateway::backlog;
-use crate::gateway::limits::Limits;
+use crate::gateway::limits::RequestLimiter;
 use crate::gateway::problem::{Problem, ProblemKind};
-use crate::log_fields::call_is_about;
+use crate::log_fields::record_request_id;
 use domicile_ledger::model::RequestState as Stand;
 use domicile_ledger::{Cursor, ListFilter};
 
 /// How long request counts are cached. Counting a million requests is expensive.
-const COUNTED: Duration = Duration::from_secs(5);
-const PAGE_MAX: u32 = 500;
-const PAGE: u32 = 100;
+const COUNTS_CACHE_TTL: Duration = Duration::from_secs(5);
+const MAX_PAGE_SIZE: u32 = 500;
+const DEFAULT_PAGE_SIZE: u32 = 100;
 
 /// The most recent request counts, and when they were read.
-pub type Counted = Mutex<Option<(Instant, Tally)>>;
+pub type CountsCache = Mutex<Option<(Instant, Tally)>>;
 
 /// Get a request.
 #[utoipa::path(
@@ -45,22 +45,22 @@ pub type Counted = Mutex<Option<(Instant, Tally)>>;
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn one(
-    State(gateway): State<Shared>,
+    State(gateway): State<SharedGateway>,
     Path(id): Path<String>,
     request: HttpRequest,
 ) -> Result<Json<answers::Request>, Problem> {
     gateway
         .admit(request.headers(), request.extensions().get(), Verb::Get)
         .await?;
-    Limits::none(&request)?;
-    let id = id_of(&id)?;
-    let view = patiently(
+    RequestLimiter::reject_large_body(&request)?;
+    let id = parse_request_id(&id)?;
+    let view = with_ledger(
         &gateway.settings,
         |ledger| async move { ledger.get_request(id).await },
     )
     .await?;
-    let view = view.ok_or_else(unknown)?;
-    call_is_about(id);
+    let view = view.ok_or_else(request_not_found)?;
+    record_request_id(id);
     Ok(Json(view.into()))
 }
 
@@ -90,27 +90,27 @@ pub async fn one(
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn list(
-    State(gateway): State<Shared>,
+    State(gateway): State<SharedGateway>,
     request: HttpRequest,
 ) -> Result<Json<Page>, Problem> {
     gateway
         .admit(request.headers(), request.extensions().get(), Verb::List)
         .await?;
-    Limits::none(&request)?;
+    RequestLimiter::reject_large_body(&request)?;
     let pairs = Query::<Vec<(String, String)>>::try_from_uri(request.uri()).map_err(|_| {
-        malformed("failed to parse the query string: use the format ?name=value&name=value")
+        malformed_request("failed to parse the query string: use the format ?name=value&name=value")
     })?;
-    let wanted = wanted(pairs.0)?;
-    let listed = patiently(&gateway.settings, |ledger| async move {
+    let params = parse_list_params(pairs.0)?;
+    let summaries = with_ledger(&gateway.settings, |ledger| async move {
         ledger
-            .list_requests(&wanted.filter, wanted.after, wanted.limit)
+            .list_requests(&params.filter, params.after, params.limit)
             .await
     })
     .await?;
-    let full = listed.len() >= wanted.limit as usize;
-    let next = listed.last().filter(|_| full).map(|l| text_of(l.cursor()));
+    let is_full_page = summaries.len() >= params.limit as usize;
+    let next = summaries.last().filter(|_| is_full_page).map(|l| encode_cursor(l.cursor()));
     Ok(Json(Page {
-        items: listed.into_iter().map(Entry::from).collect(),
+        items: summaries.into_iter().map(Entry::from).collect(),
         next,
     }))
 }
@@ -131,107 +131,107 @@ pub async fn list(
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn counts(
-    State(gateway): State<Shared>,
+    State(gateway): State<SharedGateway>,
     request: HttpRequest,
 ) -> Result<Json<Tally>, Problem> {
     gateway
         .admit(request.headers(), request.extensions().get(), Verb::List)
         .await?;
-    Limits::none(&request)?;
+    RequestLimiter::reject_large_body(&request)?;
     // Hold the lock during the query, so that concurrent callers share its result.
-    let mut last = timeout(LEDGER, gateway.counts.lock())
+    let mut cached = timeout(LEDGER_TIMEOUT, gateway.counts_cache.lock())
         .await
-        .map_err(|_| super::away())?;
-    if let Some((at, counts)) = &*last
-        && at.elapsed() < COUNTED
+        .map_err(|_| super::ledger_unavailable())?;
+    if let Some((at, counts)) = &*cached
+        && at.elapsed() < COUNTS_CACHE_TTL
     {
         return Ok(Json(counts.clone()));
     }
-    let counts = patiently(&gateway.settings, |ledger| async move {
-        backlog::count(&ledger).await
+    let counts = with_ledger(&gateway.settings, |ledger| async move {
+        backlog::read_counts(&ledger).await
     })
     .await?;
-    *last = Some((Instant::now(), counts.clone()));
+    *cached = Some((Instant::now(), counts.clone()));
     Ok(Json(counts))
 }
 
 /// The query parameters of `GET /v1/requests`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Wanted {
+struct ListParams {
     filter: ListFilter,
     after: Option<Cursor>,
     limit: u32,
 }
 
-fn malformed(detail: &str) -> Problem {
+fn malformed_request(detail: &str) -> Problem {
     Problem::new(ProblemKind::MalformedRequest, detail)
 }
 
-fn wanted(pairs: Vec<(String, String)>) -> Result<Wanted, Problem> {
-    let mut wanted = Wanted {
+fn parse_list_params(pairs: Vec<(String, String)>) -> Result<ListParams, Problem> {
+    let mut params = ListParams {
         filter: ListFilter::default(),
         after: None,
-        limit: PAGE,
+        limit: DEFAULT_PAGE_SIZE,
     };
-    let mut seen = std::collections::BTreeSet::new();
+    let mut seen_names = std::collections::BTreeSet::new();
     for (name, value) in pairs {
         match name.as_str() {
             "state" => {
                 let text =
                     serde::de::value::StrDeserializer::<serde::de::value::Error>::new(&value);
                 let state = Stand::deserialize(text).map_err(|_| {
-                    malformed("the state parameter must be awaiting-approval, open, in-review, ready, closed, nobody-found, withdrawn, \
+                    malformed_request("the state parameter must be awaiting-approval, open, in-review, ready, closed, nobody-found, withdrawn, \
                          unreadable or expired")
                 })?;
-                wanted.filter.state = Some(state);
+                params.filter.state = Some(state);
             }
             "due-before" => {
                 let at: Timestamp = value.parse().map_err(|_| {
-                    malformed("the due-before parameter must be an RFC 3339 timestamp, such as 2026-03-01T00:00:00Z (encode + as %2B)")
+                    malformed_request("the due-before parameter must be an RFC 3339 timestamp, such as 2026-03-01T00:00:00Z (encode + as %2B)")
                 })?;
-                wanted.filter.due_before = Some(at);
+                params.filter.due_before = Some(at);
             }
             "after" => {
-                let cursor = cursor_of(&value)
-                    .ok_or_else(|| malformed("the after parameter must be the value of the next field from the previous page"))?;
-                wanted.after = Some(cursor);
+                let cursor = decode_cursor(&value)
+                    .ok_or_else(|| malformed_request("the after parameter must be the value of the next field from the previous page"))?;
+                params.after = Some(cursor);
             }
             "limit" => {
-                wanted.limit = value
+                params.limit = value
                     .parse()
                     .ok()
-                    .filter(|n| (1..=PAGE_MAX).contains(n))
+                    .filter(|n| (1..=MAX_PAGE_SIZE).contains(n))
                     .ok_or_else(|| {
-                        malformed("the limit parameter must be an integer from 1 to 500")
+                        malformed_request("the limit parameter must be an integer from 1 to 500")
                     })?;
             }
             _ => {
-                return Err(malformed(
+                return Err(malformed_request(
                     "unknown query parameter; valid parameters are: state, due-before, after, limit",
                 ));
             }
         }
-        if !seen.insert(name) {
-            return Err(malformed("a query parameter appears more than once"));
+        if !seen_names.insert(name) {
+            return Err(malformed_request("a query parameter appears more than once"));
         }
     }
-    let ended = wanted.filter.state.is_some_and(Stand::is_terminal);
-    if ended && wanted.filter.due_before.is_some() {
-        return Err(malformed(
+    let is_terminal = params.filter.state.is_some_and(Stand::is_terminal);
+    if is_terminal && params.filter.due_before.is_some() {
+        return Err(malformed_request(
             "the due-before parameter applies only to unfinished requests: omit it, or filter by an unfinished state",
         ));
     }
-    Ok(wanted)
+    Ok(params)
 }
 
 /// Encodes a pagination cursor as an opaque string.
-fn text_of(cursor: Cursor) -> String {
+fn encode_cursor(cursor: Cursor) -> String {
     let mut bytes = cursor.at.as_microsecond().to_be_bytes().to_vec();
     bytes.extend(cursor.id.as_bytes());
     URL_SAFE_NO_PAD.encode(bytes)
 }
 
-fn cursor_of(text: &str) -> Option<Cursor> {
+fn decode_cursor(text: &str) -> Option<Cursor> {
     let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
     let (at, id) = bytes.split_first_chunk::<8>()?;
     Some(Cursor {
@@ -245,9 +245,9 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn of(query: &str) -> Result<Wanted, Problem> {
+    fn parse_query(query: &str) -> Result<ListParams, Problem> {
         let uri = format!("/v1/requests?{query}").parse().unwrap();
-        wanted(
+        parse_list_params(
             Query::<Vec<(String, String)>>::try_from_uri(&uri)
                 .unwrap()
                 .0,
@@ -255,12 +255,12 @@ mod tests {
     }
 
     #[test]
-    fn parameters() {
-        let all = of("state=open&due-before=2026-03-01T00:00:00Z&limit=7").unwrap();
-        assert_eq!(all.filter.state, Some(Stand::Open));
-        assert_eq!(all.limit, 7);
-        assert_eq!(of("").unwrap().limit, PAGE);
-        for wrong in [
+    fn parses_list_params_and_rejects_invalid_ones() {
+        let params = parse_query("state=open&due-before=2026-03-01T00:00:00Z&limit=7").unwrap();
+        assert_eq!(params.filter.state, Some(Stand::Open));
+        assert_eq!(params.limit, 7);
+        assert_eq!(parse_query("").unwrap().limit, DEFAULT_PAGE_SIZE);
+        for invalid in [
             "state=lost",
             "limit=0",
             "limit=501",
@@ -273,26 +273,26 @@ mod tests {
             "state=nobody-found&due-before=2026-03-01T00:00:00Z",
         ] {
             assert_eq!(
-                of(wrong).unwrap_err().kind,
+                parse_query(invalid).unwrap_err().kind,
                 ProblemKind::MalformedRequest,
-                "{wrong}"
+                "{invalid}"
             );
         }
     }
 
     proptest! {
         #[test]
-        fn a_cursor_is_read_back(micros in -1_000_000_000_000_000i64..4_000_000_000_000_000, id: u128) {
+        fn cursor_round_trips(micros in -1_000_000_000_000_000i64..4_000_000_000_000_000, id: u128) {
             let cursor = Cursor {
                 at: Timestamp::from_microsecond(micros).unwrap(),
                 id: Uuid::from_u128(id),
             };
-            prop_assert_eq!(cursor_of(&text_of(cursor)), Some(cursor));
+            prop_assert_eq!(decode_cursor(&encode_cursor(cursor)), Some(cursor));
         }
 
         #[test]
-        fn anything_else_is_no_cursor_or_one(text in ".{0,60}") {
-            let _ = cursor_of(&text);
+        fn decoding_arbitrary_cursor_does_not_panic(text in ".{0,60}") {
+            let _ = decode_cursor(&text);
         }
     }
 }

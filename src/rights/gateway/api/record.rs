@@ -4,11 +4,11 @@ use axum::extract::{Request as HttpRequest, State};
 use axum::response::Response;
 use futures::FutureExt as _;
 
-use super::{Shared, patiently};
+use super::{SharedGateway, with_ledger};
 use crate::gateway::auth::Verb;
-use crate::gateway::limits::Limits;
+use crate::gateway::limits::RequestLimiter;
 use crate::gateway::problem::Problem;
-use crate::gateway::record_file::send;
+use crate::gateway::record_file::stream_audit_log;
 
 /// Download the audit log.
 ///
@@ -26,25 +26,25 @@ use crate::gateway::record_file::send;
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn fetch(
-    State(gateway): State<Shared>,
+    State(gateway): State<SharedGateway>,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     gateway
         .admit(request.headers(), request.extensions().get(), Verb::Audit)
         .await?;
-    Limits::none(&request)?;
+    RequestLimiter::reject_large_body(&request)?;
     let settings = gateway.settings.clone();
     let fetch = move |after| {
         let settings = settings.clone();
         async move {
-            let fetching = patiently(
+            let entries = with_ledger(
                 &settings,
                 |ledger| async move { ledger.read_audit_log(after).await },
             );
-            fetching.await
+            entries.await
         }
         .boxed()
     };
     let workflow = gateway.settings.workflow();
-    send(&workflow.namespace, &workflow.name, Box::new(fetch)).await
+    stream_audit_log(&workflow.namespace, &workflow.name, Box::new(fetch)).await
 }

@@ -5,14 +5,14 @@ use axum::Json;
 use axum::extract::{Path, Request as HttpRequest, State};
 use serde_json::Value;
 
-use super::change::done;
-use super::{Shared, act, id_of};
+use super::change::action_response;
+use super::{SharedGateway, apply_action, parse_request_id};
 use crate::gateway::answers::{self, REFUSAL_FIELDS, REFUSAL_REASONS};
 use crate::gateway::auth::Verb;
-use crate::gateway::limits::SINGLE;
+use crate::gateway::limits::MAX_BODY_BYTES;
 use crate::gateway::problem::{Fault, Problem, ProblemKind};
-use crate::gateway::strict_json::Fields;
-use crate::gateway::validate::parse_word;
+use crate::gateway::strict_json::FieldReader;
+use crate::gateway::validate::parse_wire_name;
 use domicile_ledger::RequestAction;
 use domicile_ledger::acts::{Refusal, RefusalReason, is_legal_citation};
 
@@ -41,7 +41,7 @@ use domicile_ledger::acts::{Refusal, RefusalReason, is_legal_citation};
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn refuse(
-    State(gateway): State<Shared>,
+    State(gateway): State<SharedGateway>,
     Path(id): Path<String>,
     request: HttpRequest,
 ) -> Result<Json<answers::Request>, Problem> {
@@ -49,25 +49,25 @@ pub async fn refuse(
         .admit(request.headers(), request.extensions().get(), Verb::Update)
         .await?;
     caller.authorize_decision()?;
-    let id = id_of(&id)?;
-    let (body, _room) = gateway.limits.json(request, SINGLE).await?;
-    let refusal = refusal(body)?;
-    let changed = act(&gateway, id, &caller, &RequestAction::Refuse(refusal)).await?;
-    let too_late = "it has already finished, or erasure has started and cannot be undone";
-    done(&gateway, id, changed, too_late).await
+    let id = parse_request_id(&id)?;
+    let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
+    let refusal = parse_refusal(body)?;
+    let outcome = apply_action(&gateway, id, &caller, &RequestAction::Refuse(refusal)).await?;
+    let conflict_detail = "it has already finished, or erasure has started and cannot be undone";
+    action_response(&gateway, id, outcome, conflict_detail).await
 }
 
 /// Parses the body of a `refuse` call. `section` is required for an exemption and forbidden
 /// otherwise.
-fn refusal(body: Value) -> Result<Refusal, Problem> {
+fn parse_refusal(body: Value) -> Result<Refusal, Problem> {
     let mut faults = Vec::new();
-    let Some(mut fields) = Fields::of(body, String::new(), &mut faults) else {
-        return Err(Problem::of(faults));
+    let Some(mut fields) = FieldReader::new(body, String::new(), &mut faults) else {
+        return Err(Problem::from_faults(faults));
     };
-    let reason = fields.word("reason", REFUSAL_REASONS, &mut faults);
-    let reason: Option<RefusalReason> = reason.and_then(parse_word);
-    let section = fields.string("section", &mut faults);
-    let wrong = match (&section, reason) {
+    let reason = fields.take_enum("reason", REFUSAL_REASONS, &mut faults);
+    let reason: Option<RefusalReason> = reason.and_then(parse_wire_name);
+    let section = fields.take_string("section", &mut faults);
+    let section_error = match (&section, reason) {
         (None, Some(RefusalReason::Exempt)) => Some(
             "section is required when the reason is exempt: cite the section of the law that \
              grants the exemption",
@@ -81,17 +81,17 @@ fn refusal(body: Value) -> Result<Refusal, Problem> {
         ),
         _ => None,
     };
-    if let Some(why) = wrong {
+    if let Some(detail) = section_error {
         faults.push(Fault::new(
             ProblemKind::Invalid,
             fields.pointer("section"),
-            why,
+            detail,
         ));
     }
-    fields.done(REFUSAL_FIELDS, &mut faults);
+    fields.reject_unknown(REFUSAL_FIELDS, &mut faults);
     match reason {
         Some(reason) if faults.is_empty() => Ok(Refusal { reason, section }),
-        _ => Err(Problem::of(faults)),
+        _ => Err(Problem::from_faults(faults)),
     }
 }
 
@@ -101,12 +101,12 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn an_exemption_names_its_section_and_nothing_else_does() {
-        let right = json!({"reason": "exempt", "section": "Art. 17(3)(b)"});
-        assert_eq!(refusal(right).unwrap().section.unwrap(), "Art. 17(3)(b)");
-        let right = json!({"reason": "not-verifiable"});
-        assert_eq!(refusal(right).unwrap().reason, RefusalReason::NotVerifiable);
-        for wrong in [
+    fn section_is_required_for_exemption_and_rejected_otherwise() {
+        let valid = json!({"reason": "exempt", "section": "Art. 17(3)(b)"});
+        assert_eq!(parse_refusal(valid).unwrap().section.unwrap(), "Art. 17(3)(b)");
+        let valid = json!({"reason": "not-verifiable"});
+        assert_eq!(parse_refusal(valid).unwrap().reason, RefusalReason::NotVerifiable);
+        for invalid in [
             json!({"reason": "exempt"}),
             json!({"reason": "exempt", "section": "she is a friend"}),
             json!({"reason": "other", "section": "Art. 17"}),
@@ -114,7 +114,7 @@ mod tests {
             json!({"reason": "other", "why": "x"}),
             json!({}),
         ] {
-            assert!(refusal(wrong.clone()).is_err(), "{wrong}");
+            assert!(parse_refusal(invalid.clone()).is_err(), "{invalid}");
         }
     }
 }

@@ -7,17 +7,17 @@ use axum::Json;
 use axum::extract::{Path, Request as HttpRequest, State};
 use tokio::time::Instant;
 
-use super::{Shared, patiently};
+use super::{SharedGateway, with_ledger};
 use crate::gateway::answers::{self, RETIREMENT_FIELDS, RETIREMENT_REASONS};
 use crate::gateway::auth::Verb;
-use crate::gateway::limits::SINGLE;
+use crate::gateway::limits::MAX_BODY_BYTES;
 use crate::gateway::problem::{Problem, ProblemKind};
-use crate::gateway::strict_json::Fields;
+use crate::gateway::strict_json::FieldReader;
 
 /// How long one call keeps canceling steps before it responds. A large backlog takes several calls.
-const TIME: Duration = Duration::from_secs(8);
+const RETIRE_TIME_BUDGET: Duration = Duration::from_secs(8);
 /// `Retry-After` while the workers have not yet registered the removal of the target.
-const HEARD: Duration = Duration::from_secs(10);
+const PROPAGATION_RETRY_AFTER: Duration = Duration::from_secs(10);
 
 /// Retire a target that was removed from the workflow.
 ///
@@ -44,22 +44,22 @@ const HEARD: Duration = Duration::from_secs(10);
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn retire(
-    State(gateway): State<Shared>,
+    State(gateway): State<SharedGateway>,
     Path(name): Path<String>,
     request: HttpRequest,
 ) -> Result<Json<answers::Retired>, Problem> {
     let caller = gateway
         .admit(request.headers(), request.extensions().get(), Verb::Update)
         .await?;
-    let (body, _room) = gateway.limits.json(request, SINGLE).await?;
-    if !can_be_a_name(&name) {
+    let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
+    if !is_valid_target_name(&name) {
         return Err(Problem::new(
             ProblemKind::UnknownTarget,
             "invalid target name: a name consists of 1 to 63 lowercase letters, digits and hyphens, as in spec.targets",
         ));
     }
-    let reason = reason(body)?;
-    let has_it = || {
+    let reason = parse_retirement_reason(body)?;
+    let is_in_workflow = || {
         gateway
             .settings
             .workflow()
@@ -67,54 +67,54 @@ pub async fn retire(
             .iter()
             .any(|t| t.name == name)
     };
-    if has_it() {
+    if is_in_workflow() {
         return Err(Problem::new(
             ProblemKind::TargetInUse,
             "the target is still in the workflow, so workers are processing its steps: remove it from spec.targets before you retire it",
         ));
     }
-    let (name, who): (&str, &str) = (&name, &caller.name);
-    let (began, mut requests) = (Instant::now(), 0);
+    let (name, actor): (&str, &str) = (&name, &caller.name);
+    let (started_at, mut requests) = (Instant::now(), 0);
     loop {
-        let ended = patiently(&gateway.settings, |ledger| async move {
-            ledger.retire_target(name, reason, who).await
+        let retired = with_ledger(&gateway.settings, |ledger| async move {
+            ledger.retire_target(name, reason, actor).await
         })
         .await?;
-        let Some(ended) = ended else {
-            return Err(Problem::passing(
+        let Some(retired) = retired else {
+            return Err(Problem::retryable(
                 ProblemKind::TargetInUse,
                 "the workers have not yet registered the removal of this target: retry in a few seconds",
-                HEARD,
+                PROPAGATION_RETRY_AFTER,
             ));
         };
-        requests += ended;
-        let complete = ended == 0;
-        if complete || began.elapsed() > TIME {
+        requests += retired;
+        let complete = retired == 0;
+        if complete || started_at.elapsed() > RETIRE_TIME_BUDGET {
             return Ok(Json(answers::Retired { requests, complete }));
         }
     }
 }
 
 /// Returns whether `name` is a valid target name. Invalid names are never sent to the ledger.
-fn can_be_a_name(name: &str) -> bool {
-    let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
+fn is_valid_target_name(name: &str) -> bool {
+    let is_lower_alnum = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
     (1..=63).contains(&name.len())
-        && name.bytes().all(|b| plain(b) || b == b'-')
+        && name.bytes().all(|b| is_lower_alnum(b) || b == b'-')
         && !name.starts_with('-')
         && !name.ends_with('-')
 }
 
 /// Parses the body of a `retire` call and returns the reason.
-fn reason(body: serde_json::Value) -> Result<&'static str, Problem> {
+fn parse_retirement_reason(body: serde_json::Value) -> Result<&'static str, Problem> {
     let mut faults = Vec::new();
-    let Some(mut fields) = Fields::of(body, String::new(), &mut faults) else {
-        return Err(Problem::of(faults));
+    let Some(mut fields) = FieldReader::new(body, String::new(), &mut faults) else {
+        return Err(Problem::from_faults(faults));
     };
-    let reason = fields.word("reason", RETIREMENT_REASONS, &mut faults);
-    fields.done(RETIREMENT_FIELDS, &mut faults);
+    let reason = fields.take_enum("reason", RETIREMENT_REASONS, &mut faults);
+    fields.reject_unknown(RETIREMENT_FIELDS, &mut faults);
     match reason {
         Some(reason) if faults.is_empty() => Ok(reason),
-        _ => Err(Problem::of(faults)),
+        _ => Err(Problem::from_faults(faults)),
     }
 }
 
@@ -124,19 +124,19 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn names_are_those_that_a_workflow_takes() {
+    fn validates_target_names() {
         for good in ["a", "old-cache", "7"] {
-            assert!(can_be_a_name(good), "{good}");
+            assert!(is_valid_target_name(good), "{good}");
         }
         let long = "a".repeat(64);
         for bad in ["", "-a", "a-", "A", "a b", "a\0", "é", &long] {
-            assert!(!can_be_a_name(bad), "{bad:?}");
+            assert!(!is_valid_target_name(bad), "{bad:?}");
         }
     }
 
     #[test]
-    fn a_reason_is_one_of_three_words() {
-        assert_eq!(reason(json!({"reason": "renamed"})), Ok("renamed"));
+    fn accepts_only_known_retirement_reasons() {
+        assert_eq!(parse_retirement_reason(json!({"reason": "renamed"})), Ok("renamed"));
         for (body, kind) in [
             (json!({"reason": "because of Ann"}), ProblemKind::Invalid),
             (json!({"reason": 1}), ProblemKind::WrongType),
@@ -147,7 +147,7 @@ mod tests {
             ),
             (json!("renamed"), ProblemKind::WrongType),
         ] {
-            let problem = reason(body.clone()).unwrap_err();
+            let problem = parse_retirement_reason(body.clone()).unwrap_err();
             assert_eq!(problem.kind, kind, "{body}");
             assert!(!format!("{problem:?}").contains("Ann"));
         }

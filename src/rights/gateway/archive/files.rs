@@ -14,11 +14,11 @@ use serde::Serialize;
 use zip::write::{SimpleFileOptions, StreamWriter};
 use zip::{CompressionMethod, DateTime, ZipWriter};
 
-use super::names::Names;
+use super::names::PathAllocator;
 
 /// The manifest entry of a completed file.
 #[derive(Debug, Serialize)]
-pub struct WrittenFile {
+pub struct ManifestEntry {
     /// Path within the archive.
     pub path: String,
     /// The original name, if the entry is a file or object in the target.
@@ -31,7 +31,7 @@ pub struct WrittenFile {
 }
 
 /// The file that is currently being written.
-struct Open {
+struct OpenFile {
     path: String,
     name: Option<String>,
     bytes: u64,
@@ -40,14 +40,14 @@ struct Open {
 
 /// A writer that discards all output once `aborted` is set. `ZipWriter` writes the central
 /// directory when it is dropped, which would make a truncated archive look complete.
-struct Valve<W> {
+struct AbortableWriter<W> {
     out: W,
-    shut: Rc<Cell<bool>>,
+    aborted: Rc<Cell<bool>>,
 }
 
-impl<W: Write> Write for Valve<W> {
+impl<W: Write> Write for AbortableWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.shut.get() {
+        if self.aborted.get() {
             Ok(bytes.len())
         } else {
             self.out.write(bytes)
@@ -60,45 +60,45 @@ impl<W: Write> Write for Valve<W> {
 }
 
 /// A streaming ZIP writer. Writes go to the most recently started file.
-pub struct ArchiveFiles<W: Write> {
-    zip: ZipWriter<StreamWriter<Valve<W>>>,
-    shut: Rc<Cell<bool>>,
+pub struct ArchiveWriter<W: Write> {
+    zip: ZipWriter<StreamWriter<AbortableWriter<W>>>,
+    aborted: Rc<Cell<bool>>,
     options: SimpleFileOptions,
-    pub names: Names,
-    open: Option<Open>,
+    pub paths: PathAllocator,
+    current: Option<OpenFile>,
     /// The files that are complete.
-    pub written: Vec<WrittenFile>,
+    pub entries: Vec<ManifestEntry>,
 }
 
-impl<W: Write> ArchiveFiles<W> {
+impl<W: Write> ArchiveWriter<W> {
     /// Creates an empty archive whose files all have the modification time `modified_at`.
-    pub fn new(out: W, at: Timestamp) -> Self {
-        let shut = Rc::new(Cell::new(false));
+    pub fn new(out: W, modified_at: Timestamp) -> Self {
+        let aborted = Rc::new(Cell::new(false));
         // Extracted files must not be readable by other users of the machine.
         let options = SimpleFileOptions::default()
             .compression_method(CompressionMethod::Deflated)
             .unix_permissions(0o600);
         Self {
-            zip: ZipWriter::new_stream(Valve {
+            zip: ZipWriter::new_stream(AbortableWriter {
                 out,
-                shut: shut.clone(),
+                aborted: aborted.clone(),
             }),
-            shut,
-            options: match date_time(at) {
-                Some(at) => options.last_modified_time(at),
+            aborted,
+            options: match to_zip_time(modified_at) {
+                Some(modified_at) => options.last_modified_time(modified_at),
                 None => options,
             },
-            names: Names::default(),
-            open: None,
-            written: Vec::new(),
+            paths: PathAllocator::default(),
+            current: None,
+            entries: Vec::new(),
         }
     }
 
     /// Finishes the current file and starts a new one. `path` must come from [`PathAllocator`].
-    pub fn begin(&mut self, path: String, name: Option<String>) -> io::Result<()> {
-        self.end();
+    pub fn start_file(&mut self, path: String, name: Option<String>) -> io::Result<()> {
+        self.finish_file();
         self.zip.start_file(path.as_str(), self.options)?;
-        self.open = Some(Open {
+        self.current = Some(OpenFile {
             path,
             name,
             bytes: 0,
@@ -108,13 +108,13 @@ impl<W: Write> ArchiveFiles<W> {
     }
 
     /// Finishes the current file, if any, and records its manifest entry.
-    pub fn end(&mut self) {
-        if let Some(open) = self.open.take() {
-            let hash = open.hash.finish();
-            self.written.push(WrittenFile {
-                path: open.path,
-                name: open.name,
-                bytes: open.bytes,
+    pub fn finish_file(&mut self) {
+        if let Some(file) = self.current.take() {
+            let hash = file.hash.finish();
+            self.entries.push(ManifestEntry {
+                path: file.path,
+                name: file.name,
+                bytes: file.bytes,
                 sha256: hash.as_ref().iter().map(|b| format!("{b:02x}")).collect(),
             });
         }
@@ -122,22 +122,22 @@ impl<W: Write> ArchiveFiles<W> {
 
     /// Writes the central directory and returns the underlying writer.
     pub fn finish(mut self) -> io::Result<W> {
-        self.end();
+        self.finish_file();
         Ok(self.zip.finish()?.into_inner().out)
     }
 
     /// Drops the archive without writing the central directory.
-    pub fn abandon(self) {
-        self.shut.set(true);
+    pub fn abort(self) {
+        self.aborted.set(true);
     }
 }
 
-impl<W: Write> Write for ArchiveFiles<W> {
+impl<W: Write> Write for ArchiveWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.zip.write(bytes)?;
-        if let Some(open) = &mut self.open {
-            open.hash.update(bytes.get(..written).unwrap_or_default());
-            open.bytes += written as u64;
+        if let Some(file) = &mut self.current {
+            file.hash.update(bytes.get(..written).unwrap_or_default());
+            file.bytes += written as u64;
         }
         Ok(written)
     }
@@ -147,16 +147,16 @@ impl<W: Write> Write for ArchiveFiles<W> {
     }
 }
 
-fn date_time(at: Timestamp) -> Option<DateTime> {
+fn to_zip_time(at: Timestamp) -> Option<DateTime> {
     let at = at.to_zoned(TimeZone::UTC);
-    let part = |n: i8| u8::try_from(n).ok();
+    let to_u8 = |n: i8| u8::try_from(n).ok();
     DateTime::from_date_and_time(
         u16::try_from(at.year()).ok()?,
-        part(at.month())?,
-        part(at.day())?,
-        part(at.hour())?,
-        part(at.minute())?,
-        part(at.second())?,
+        to_u8(at.month())?,
+        to_u8(at.day())?,
+        to_u8(at.hour())?,
+        to_u8(at.minute())?,
+        to_u8(at.second())?,
     )
     .ok()
 }

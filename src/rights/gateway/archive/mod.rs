@@ -25,27 +25,27 @@ use serde_json::Value;
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-use crate::pieces::{Frame, Frames, malformed};
+use crate::pieces::{Frame, FrameDecoder, malformed_export};
 use domicile_ledger::ArchivePart;
 use domicile_ledger::export_omissions::ExportOmission;
 use domicile_shared::html::escape_html;
-use files::{ArchiveFiles, WrittenFile};
+use files::{ArchiveWriter, ManifestEntry};
 use pages::{HtmlTable, link};
 
 /// A new HTML page starts once this many bytes of records are on the current one. Browsers render
 /// large tables slowly.
-const PAGE: u64 = 2 << 20;
+const MAX_PAGE_BYTES: u64 = 2 << 20;
 
 /// A source of decrypted export chunks. Each chunk is read twice: once for the JSON files and once
 /// for the HTML pages.
-pub trait ArchivePieces {
+pub trait ChunkSource {
     /// Returns chunk `number` of the archive part that `queue` identifies.
-    fn piece(&mut self, lane: i32, number: i32) -> io::Result<Zeroizing<Vec<u8>>>;
+    fn read_chunk(&mut self, queue: i32, number: i32) -> io::Result<Zeroizing<Vec<u8>>>;
 }
 
 /// Describes the archive to build.
 #[derive(Clone, Debug)]
-pub struct Contents {
+pub struct ArchiveContents {
     pub request: Uuid,
     pub received_at: Timestamp,
     /// The date of receipt in the time zone of the governing law.
@@ -61,7 +61,7 @@ pub struct Contents {
 /// A target's entry in the manifest and the index page.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Summary {
+struct TargetSummary {
     target: String,
     exported_at: Timestamp,
     records: u64,
@@ -76,222 +76,222 @@ struct Manifest<'a> {
     request: Uuid,
     received_at: Timestamp,
     ready_at: Timestamp,
-    targets: &'a [Summary],
+    targets: &'a [TargetSummary],
     omitted: &'a [ExportOmission],
-    files: &'a [WrittenFile],
+    files: &'a [ManifestEntry],
 }
 
 /// Writes the archive to `out`. Fails if a chunk is missing or malformed, or if `out` fails. The
 /// output is then not a valid ZIP file.
-pub fn write<W: Write>(
+pub fn write_archive<W: Write>(
     out: W,
-    contents: &Contents,
-    pieces: &mut dyn ArchivePieces,
+    contents: &ArchiveContents,
+    chunks: &mut dyn ChunkSource,
 ) -> io::Result<W> {
-    let mut files = ArchiveFiles::new(out, contents.ready_at);
-    match write_all(&mut files, contents, pieces) {
-        Ok(()) => files.finish(),
+    let mut archive = ArchiveWriter::new(out, contents.ready_at);
+    match write_entries(&mut archive, contents, chunks) {
+        Ok(()) => archive.finish(),
         Err(error) => {
-            files.abandon();
+            archive.abort();
             Err(error)
         }
     }
 }
 
-fn write_all<W: Write>(
-    files: &mut ArchiveFiles<W>,
-    contents: &Contents,
-    pieces: &mut dyn ArchivePieces,
+fn write_entries<W: Write>(
+    archive: &mut ArchiveWriter<W>,
+    contents: &ArchiveContents,
+    chunks: &mut dyn ChunkSource,
 ) -> io::Result<()> {
-    let index = files.names.path("", "index.html", "");
-    let manifest = files.names.path("", "manifest.json", "");
+    let index_path = archive.paths.allocate("", "index.html", "");
+    let manifest_path = archive.paths.allocate("", "manifest.json", "");
     let mut targets = Vec::new();
     for part in &contents.parts {
-        let folder = format!("{}/", files.names.path("", &part.target, ""));
-        let mut summary = Summary {
+        let dir = format!("{}/", archive.paths.allocate("", &part.target, ""));
+        let mut summary = TargetSummary {
             target: part.target.clone(),
             exported_at: part.exported_at,
             records: 0,
             files: 0,
             pages: Vec::new(),
         };
-        let first = files.written.len();
-        for_programs(files, &folder, &mut Reader::new(pieces, part), &mut summary)?;
+        let first_entry = archive.entries.len();
+        write_data_files(archive, &dir, &mut PartReader::new(chunks, part), &mut summary)?;
         if summary.records + summary.files > 0 {
-            let paths = files.written.get(first..).unwrap_or_default().iter();
+            let paths = archive.entries.get(first_entry..).unwrap_or_default().iter();
             let paths = paths.filter(|w| w.name.is_some()).map(|w| w.path.clone());
             let paths: Vec<String> = paths.collect();
-            for_people(
-                files,
-                &folder,
-                &mut Reader::new(pieces, part),
+            write_html_pages(
+                archive,
+                &dir,
+                &mut PartReader::new(chunks, part),
                 &paths,
                 &mut summary,
             )?;
         }
         targets.push(summary);
     }
-    files.begin(index, None)?;
-    write_index(files, contents, &targets)?;
-    files.end();
-    let written = std::mem::take(&mut files.written);
-    files.begin(manifest, None)?;
-    let all = Manifest {
+    archive.start_file(index_path, None)?;
+    write_index(archive, contents, &targets)?;
+    archive.finish_file();
+    let entries = std::mem::take(&mut archive.entries);
+    archive.start_file(manifest_path, None)?;
+    let manifest = Manifest {
         request: contents.request,
         received_at: contents.received_at,
         ready_at: contents.ready_at,
         targets: &targets,
         omitted: &contents.omitted,
-        files: &written,
+        files: &entries,
     };
-    serde_json::to_writer_pretty(files, &all)?;
+    serde_json::to_writer_pretty(archive, &manifest)?;
     Ok(())
 }
 
 /// Reads the frames of one archive part, fetching chunks on demand.
-struct Reader<'a> {
-    pieces: &'a mut dyn ArchivePieces,
+struct PartReader<'a> {
+    chunks: &'a mut dyn ChunkSource,
     part: &'a ArchivePart,
-    number: i32,
-    frames: Frames,
+    next_chunk: i32,
+    decoder: FrameDecoder,
 }
 
-impl<'a> Reader<'a> {
-    fn new(pieces: &'a mut dyn ArchivePieces, part: &'a ArchivePart) -> Self {
+impl<'a> PartReader<'a> {
+    fn new(chunks: &'a mut dyn ChunkSource, part: &'a ArchivePart) -> Self {
         Self {
-            pieces,
+            chunks,
             part,
-            number: 0,
-            frames: Frames::default(),
+            next_chunk: 0,
+            decoder: FrameDecoder::default(),
         }
     }
 
     fn next_frame(&mut self) -> io::Result<Option<Frame>> {
         loop {
-            if let Some(frame) = self.frames.next_frame()? {
+            if let Some(frame) = self.decoder.next_frame()? {
                 return Ok(Some(frame));
             }
-            if self.number == self.part.chunk_count {
-                let whole = self.frames.is_whole();
-                return if whole { Ok(None) } else { Err(malformed()) };
+            if self.next_chunk == self.part.chunk_count {
+                let is_complete = self.decoder.is_at_frame_boundary();
+                return if is_complete { Ok(None) } else { Err(malformed_export()) };
             }
-            let piece = self.pieces.piece(self.part.queue, self.number)?;
-            self.frames.add(&piece);
-            self.number += 1;
+            let chunk = self.chunks.read_chunk(self.part.queue, self.next_chunk)?;
+            self.decoder.push_chunk(&chunk);
+            self.next_chunk += 1;
         }
     }
 }
 
 /// Writes each collection as a JSON array, and each exported file unchanged.
-fn for_programs<W: Write>(
-    files: &mut ArchiveFiles<W>,
-    folder: &str,
-    part: &mut Reader<'_>,
-    summary: &mut Summary,
+fn write_data_files<W: Write>(
+    archive: &mut ArchiveWriter<W>,
+    dir: &str,
+    reader: &mut PartReader<'_>,
+    summary: &mut TargetSummary,
 ) -> io::Result<()> {
     // `Some` while a JSON array is open, and `Some(true)` once it has a record.
-    let mut list: Option<bool> = None;
-    while let Some(frame) = part.next_frame()? {
-        if list.is_some() && matches!(frame, Frame::Collection(_) | Frame::File(_)) {
-            files.write_all(b"\n]\n")?;
-            list = None;
+    let mut open_array: Option<bool> = None;
+    while let Some(frame) = reader.next_frame()? {
+        if open_array.is_some() && matches!(frame, Frame::Collection(_) | Frame::File(_)) {
+            archive.write_all(b"\n]\n")?;
+            open_array = None;
         }
         match frame {
             Frame::Collection(name) => {
-                let path = files.names.path(folder, &name, ".json");
-                files.begin(path, None)?;
-                files.write_all(b"[")?;
-                list = Some(false);
+                let path = archive.paths.allocate(dir, &name, ".json");
+                archive.start_file(path, None)?;
+                archive.write_all(b"[")?;
+                open_array = Some(false);
             }
             Frame::Record(json) => {
-                let before = list.replace(true).ok_or_else(malformed)?;
-                files.write_all(if before { b",\n" } else { b"\n" })?;
-                files.write_all(&json)?;
+                let has_records = open_array.replace(true).ok_or_else(malformed_export)?;
+                archive.write_all(if has_records { b",\n" } else { b"\n" })?;
+                archive.write_all(&json)?;
                 summary.records += 1;
             }
             Frame::File(name) => {
-                let path = files.names.path(&format!("{folder}files/"), &name, "");
-                files.begin(path, Some(name))?;
+                let path = archive.paths.allocate(&format!("{dir}files/"), &name, "");
+                archive.start_file(path, Some(name))?;
                 summary.files += 1;
             }
-            Frame::Bytes(_) if list.is_some() => return Err(malformed()),
-            Frame::Bytes(bytes) => files.write_all(&bytes)?,
+            Frame::Bytes(_) if open_array.is_some() => return Err(malformed_export()),
+            Frame::Bytes(bytes) => archive.write_all(&bytes)?,
         }
     }
-    if list.is_some() {
-        files.write_all(b"\n]\n")?;
+    if open_array.is_some() {
+        archive.write_all(b"\n]\n")?;
     }
-    files.end();
+    archive.finish_file();
     Ok(())
 }
 
 /// Writes the records as HTML pages, with links to the exported files. `paths` holds the archive
 /// paths of those files, in frame order.
-fn for_people<W: Write>(
-    files: &mut ArchiveFiles<W>,
-    folder: &str,
-    part: &mut Reader<'_>,
+fn write_html_pages<W: Write>(
+    archive: &mut ArchiveWriter<W>,
+    dir: &str,
+    reader: &mut PartReader<'_>,
     paths: &[String],
-    summary: &mut Summary,
+    summary: &mut TargetSummary,
 ) -> io::Result<()> {
-    let target = part.part.target.clone();
+    let target = reader.part.target.clone();
     let mut paths = paths.iter();
     let mut collection: Option<String> = None;
     let mut table = HtmlTable::default();
-    let mut length = u64::MAX;
-    while let Some(frame) = part.next_frame()? {
+    let mut page_bytes = u64::MAX;
+    while let Some(frame) = reader.next_frame()? {
         if matches!(frame, Frame::Bytes(_)) {
             continue;
         }
-        if length >= PAGE {
-            table.end(files)?;
-            let path = files.names.path(folder, &target, ".html");
-            files.begin(path.clone(), None)?;
+        if page_bytes >= MAX_PAGE_BYTES {
+            table.close(archive)?;
+            let path = archive.paths.allocate(dir, &target, ".html");
+            archive.start_file(path.clone(), None)?;
             summary.pages.push(path);
-            pages::begin(files, &target)?;
+            pages::start_page(archive, &target)?;
             if let Some(name) = &collection {
-                heading(files, name)?;
+                write_heading(archive, name)?;
             }
-            length = 0;
+            page_bytes = 0;
         }
         match frame {
             Frame::Collection(name) => {
-                table.end(files)?;
-                heading(files, &name)?;
+                table.close(archive)?;
+                write_heading(archive, &name)?;
                 collection = Some(name);
             }
             Frame::Record(json) => {
-                length += json.len() as u64;
-                let record: Value = serde_json::from_slice(&json).map_err(|_| malformed())?;
-                table.record(files, record)?;
+                page_bytes += json.len() as u64;
+                let record: Value = serde_json::from_slice(&json).map_err(|_| malformed_export())?;
+                table.write_record(archive, record)?;
             }
             Frame::File(name) => {
-                table.end(files)?;
-                let path = paths.next().and_then(|path| path.strip_prefix(folder));
-                let path = path.ok_or_else(malformed)?;
-                writeln!(files, "<p>{}</p>", link(path, &name))?;
-                length += 2 * name.len() as u64;
+                table.close(archive)?;
+                let path = paths.next().and_then(|path| path.strip_prefix(dir));
+                let path = path.ok_or_else(malformed_export)?;
+                writeln!(archive, "<p>{}</p>", link(path, &name))?;
+                page_bytes += 2 * name.len() as u64;
             }
             Frame::Bytes(_) => {}
         }
     }
-    table.end(files)?;
-    files.end();
+    table.close(archive)?;
+    archive.finish_file();
     Ok(())
 }
 
-fn heading(out: &mut impl Write, name: &str) -> io::Result<()> {
+fn write_heading(out: &mut impl Write, name: &str) -> io::Result<()> {
     writeln!(out, "<h2>{}</h2>", escape_html(name))
 }
 
-fn write_index(out: &mut impl Write, contents: &Contents, targets: &[Summary]) -> io::Result<()> {
-    pages::begin(out, "Your data")?;
+fn write_index(out: &mut impl Write, contents: &ArchiveContents, targets: &[TargetSummary]) -> io::Result<()> {
+    pages::start_page(out, "Your data")?;
     writeln!(
         out,
         "<p>On {}, you asked for a copy of your data. This archive contains the data that we found as of {}.</p>\n<table>\n\
          <tr><th>System</th><th>Records</th><th>Files</th><th>Retrieved on</th></tr>",
         contents.received_on,
-        day(contents.ready_at),
+        format_date(contents.ready_at),
     )?;
     for target in targets {
         let incomplete = contents.omitted.iter().any(|o| o.target == target.target);
@@ -309,7 +309,7 @@ fn write_index(out: &mut impl Write, contents: &Contents, targets: &[Summary]) -
             "<tr><td>{name}</td><td>{}</td><td>{}</td><td>{}</td></tr>",
             target.records,
             target.files,
-            day(target.exported_at)
+            format_date(target.exported_at)
         )?;
     }
     writeln!(
@@ -328,7 +328,7 @@ fn write_index(out: &mut impl Write, contents: &Contents, targets: &[Summary]) -
     writeln!(out, "</ul>")
 }
 
-fn day(at: Timestamp) -> String {
+fn format_date(at: Timestamp) -> String {
     at.strftime("%Y-%m-%d").to_string()
 }
 

@@ -9,69 +9,69 @@ use unicode_normalization::UnicodeNormalization as _;
 
 /// Maximum length of a file stem, in bytes. Windows limits the full path, including the extraction
 /// directory, to 260 characters.
-const LONGEST: usize = 120;
+const MAX_STEM_BYTES: usize = 120;
 /// Maximum length of a file extension, in bytes, including the dot. A longer suffix is treated as
 /// part of the stem.
-const ENDING: usize = 12;
+const MAX_EXTENSION_BYTES: usize = 12;
 /// Device names that Windows reserves, regardless of the extension.
-const DEVICES: [&str; 6] = ["CON", "PRN", "AUX", "NUL", "CONIN$", "CONOUT$"];
+const WINDOWS_RESERVED_NAMES: [&str; 6] = ["CON", "PRN", "AUX", "NUL", "CONIN$", "CONOUT$"];
 
 /// Tracks the paths in use and disambiguates collisions with a numeric suffix.
 #[derive(Debug, Default)]
-pub struct Names {
+pub struct PathAllocator {
     /// Maps each [`collision_key`] in use to its highest suffix so far.
-    taken: HashMap<String, u32>,
+    used: HashMap<String, u32>,
 }
 
-impl Names {
+impl PathAllocator {
     /// Returns an unused path in `dir` for the name `requested`. A non-empty `extension` is
     /// appended; otherwise the name keeps its own.
-    pub fn path(&mut self, folder: &str, wanted: &str, ending: &str) -> String {
-        let name = safe(wanted);
-        let (stem, own) = match name.rsplit_once('.') {
-            Some((stem, own)) if ending.is_empty() && !stem.is_empty() && own.len() < ENDING => {
-                (stem, format!(".{own}"))
+    pub fn allocate(&mut self, dir: &str, requested: &str, extension: &str) -> String {
+        let name = sanitize_name(requested);
+        let (stem, ext) = match name.rsplit_once('.') {
+            Some((stem, ext)) if extension.is_empty() && !stem.is_empty() && ext.len() < MAX_EXTENSION_BYTES => {
+                (stem, format!(".{ext}"))
             }
-            _ => (&*name, ending.to_owned()),
+            _ => (&*name, extension.to_owned()),
         };
-        let mut stem = shortened(stem);
-        if own.is_empty() {
+        let mut stem = truncate_stem(stem);
+        if ext.is_empty() {
             // Windows does not allow a name to end in a space or a dot.
             stem = stem.trim_end_matches([' ', '.']);
         }
-        let first = format!("{folder}{stem}{own}");
-        let wanted = self.taken.entry(compared(&first)).or_default();
-        *wanted += 1;
-        if *wanted == 1 {
-            return first;
+        let preferred = format!("{dir}{stem}{ext}");
+        let requested = self.used.entry(collision_key(&preferred)).or_default();
+        *requested += 1;
+        if *requested == 1 {
+            return preferred;
         }
-        let mut n = *wanted;
+        let mut n = *requested;
         loop {
-            let other = format!("{folder}{stem}-{n}{own}");
+            let candidate = format!("{dir}{stem}-{n}{ext}");
             n += 1;
-            if !self.taken.contains_key(&compared(&other)) {
-                self.taken.insert(compared(&other), 1);
-                self.taken.insert(compared(&first), n - 1);
-                return other;
+            if !self.used.contains_key(&collision_key(&candidate)) {
+                self.used.insert(collision_key(&candidate), 1);
+                self.used.insert(collision_key(&preferred), n - 1);
+                return candidate;
             }
         }
     }
 }
 
 /// Normalizes a path the way that case-insensitive file systems compare paths.
-fn compared(path: &str) -> String {
+fn collision_key(path: &str) -> String {
     path.nfc().collect::<String>().to_lowercase()
 }
 
-fn shortened(stem: &str) -> &str {
-    let end = (0..=LONGEST.min(stem.len())).rev();
+fn truncate_stem(stem: &str) -> &str {
+    let end = (0..=MAX_STEM_BYTES.min(stem.len())).rev();
     let end = end.into_iter().find(|n| stem.is_char_boundary(*n));
     stem.get(..end.unwrap_or(0)).unwrap_or_default()
 }
 
 /// Converts `name` to a single path component that is valid on all common file systems.
-fn safe(name: &str) -> String {
-    let plain: String = name
+fn sanitize_name(name: &str) -> String {
+    let sanitized: String = name
         .chars()
         .map(|c| match c {
             '/' | '\\' | ':' | '*' | '?' | '"' | '<' | '>' | '|' => '_',
@@ -81,19 +81,19 @@ fn safe(name: &str) -> String {
             c => c,
         })
         .collect();
-    let plain = plain.trim_matches(|c: char| c.is_whitespace() || c == '.');
-    let first = plain.split('.').next().unwrap_or_default().trim_end();
-    let first = first.to_uppercase();
-    let port = |name: &str| {
-        let rest = first.strip_prefix(name);
+    let sanitized = sanitized.trim_matches(|c: char| c.is_whitespace() || c == '.');
+    let base_name = sanitized.split('.').next().unwrap_or_default().trim_end();
+    let base_name = base_name.to_uppercase();
+    let is_port_device = |name: &str| {
+        let rest = base_name.strip_prefix(name);
         rest.is_some_and(|n| n.chars().count() == 1 && n.chars().all(char::is_numeric))
     };
-    if plain.is_empty() {
+    if sanitized.is_empty() {
         "unnamed".to_owned()
-    } else if DEVICES.contains(&&*first) || port("COM") || port("LPT") {
-        format!("_{plain}")
+    } else if WINDOWS_RESERVED_NAMES.contains(&&*base_name) || is_port_device("COM") || is_port_device("LPT") {
+        format!("_{sanitized}")
     } else {
-        plain.to_owned()
+        sanitized.to_owned()
     }
 }
 
@@ -103,12 +103,12 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeSet;
 
-    fn file(name: &str) -> String {
-        Names::default().path("a/", name, "")
+    fn allocate_one(name: &str) -> String {
+        PathAllocator::default().allocate("a/", name, "")
     }
 
     #[test]
-    fn what_would_lead_elsewhere_stays_where_it_is() {
+    fn sanitizes_path_traversal_and_reserved_names() {
         for (name, file_name) in [
             ("../../etc/passwd", "_.._etc_passwd"),
             ("/etc/passwd", "_etc_passwd"),
@@ -125,14 +125,14 @@ mod tests {
             ("name. . ", "name"),
             ("Zoë's über.png", "Zoë's über.png"),
         ] {
-            assert_eq!(file(name), format!("a/{file_name}"), "{name:?}");
+            assert_eq!(allocate_one(name), format!("a/{file_name}"), "{name:?}");
         }
     }
 
     #[test]
-    fn no_two_files_have_one_name() {
-        let mut names = Names::default();
-        let mut path = |name: &str| names.path("a/", name, "");
+    fn disambiguates_colliding_names() {
+        let mut allocator = PathAllocator::default();
+        let mut path = |name: &str| allocator.allocate("a/", name, "");
         assert_eq!(path("x.jpg"), "a/x.jpg");
         assert_eq!(path("X.JPG"), "a/X-2.JPG");
         assert_eq!(path("x-3.jpg"), "a/x-3.jpg");
@@ -143,24 +143,24 @@ mod tests {
     }
 
     #[test]
-    fn a_hundred_thousand_of_one_name_take_no_time() {
-        let mut names = Names::default();
-        let all: BTreeSet<String> = (0..100_000).map(|_| names.path("", "a?", "")).collect();
-        assert_eq!(all.len(), 100_000);
+    fn handles_100_000_collisions_of_one_name() {
+        let mut allocator = PathAllocator::default();
+        let paths: BTreeSet<String> = (0..100_000).map(|_| allocator.allocate("", "a?", "")).collect();
+        assert_eq!(paths.len(), 100_000);
     }
 
     proptest! {
         #[test]
-        fn whatever_they_are_called_all_can_be_unpacked(wanted in prop::collection::vec(".{0,200}", 1..20)) {
-            let mut names = Names::default();
-            let mut seen = BTreeSet::new();
-            for name in &wanted {
-                let path = names.path("f/", name, "");
+        fn arbitrary_names_yield_safe_unique_paths(requested in prop::collection::vec(".{0,200}", 1..20)) {
+            let mut allocator = PathAllocator::default();
+            let mut used_keys = BTreeSet::new();
+            for name in &requested {
+                let path = allocator.allocate("f/", name, "");
                 let file = path.strip_prefix("f/").unwrap();
                 prop_assert!(!file.is_empty() && file != "." && file != "..");
                 prop_assert!(!file.contains(['/', '\\', ':', '\0', '\n']) && !file.ends_with([' ', '.']));
-                prop_assert!(file.len() <= LONGEST + ENDING + 12);
-                prop_assert!(seen.insert(path.nfc().collect::<String>().to_lowercase()));
+                prop_assert!(file.len() <= MAX_STEM_BYTES + MAX_EXTENSION_BYTES + 12);
+                prop_assert!(used_keys.insert(path.nfc().collect::<String>().to_lowercase()));
             }
         }
     }

@@ -10,7 +10,7 @@ use domicile_shared::html::escape_html;
 use serde_json::{Map, Value};
 
 /// The start of every page, including its Content Security Policy.
-const HEAD: &str = r#"<!doctype html>
+const PAGE_HEAD: &str = r#"<!doctype html>
 <html lang="en">
 <meta charset="utf-8">
 <meta http-equiv="Content-Security-Policy" content="default-src 'none'; style-src 'unsafe-inline'">
@@ -25,8 +25,8 @@ td table, td ul { margin: 0 }
 "#;
 
 /// Writes the head and the title of a page.
-pub fn begin(out: &mut impl Write, title: &str) -> io::Result<()> {
-    out.write_all(HEAD.as_bytes())?;
+pub fn start_page(out: &mut impl Write, title: &str) -> io::Result<()> {
+    out.write_all(PAGE_HEAD.as_bytes())?;
     let title = escape_html(title);
     writeln!(out, "<title>{title}</title>\n<h1>{title}</h1>")
 }
@@ -56,17 +56,17 @@ pub struct HtmlTable {
 impl HtmlTable {
     /// Writes a record as a row. Starts a new table if the record's fields differ from the current
     /// columns.
-    pub fn record(&mut self, out: &mut impl Write, record: Value) -> io::Result<()> {
+    pub fn write_record(&mut self, out: &mut impl Write, record: Value) -> io::Result<()> {
         let fields = match record {
             Value::Object(fields) => fields,
             other => Map::from_iter([("value".to_owned(), other)]),
         };
-        let same = self
+        let same_columns = self
             .columns
             .as_ref()
             .is_some_and(|columns| columns.iter().eq(fields.keys()));
-        if !same {
-            self.end(out)?;
+        if !same_columns {
+            self.close(out)?;
             write!(out, "<table>\n<tr>")?;
             for name in fields.keys() {
                 write!(out, "<th>{}</th>", escape_html(name))?;
@@ -77,14 +77,14 @@ impl HtmlTable {
         write!(out, "<tr>")?;
         for value in fields.values() {
             write!(out, "<td>")?;
-            cell(out, value)?;
+            write_value(out, value)?;
             write!(out, "</td>")?;
         }
         writeln!(out, "</tr>")
     }
 
     /// Closes the open table, if any.
-    pub fn end(&mut self, out: &mut impl Write) -> io::Result<()> {
+    pub fn close(&mut self, out: &mut impl Write) -> io::Result<()> {
         match self.columns.take() {
             Some(_) => writeln!(out, "</table>"),
             None => Ok(()),
@@ -93,7 +93,7 @@ impl HtmlTable {
 }
 
 /// Writes a value recursively. The JSON parser has already limited the nesting depth.
-fn cell(out: &mut impl Write, value: &Value) -> io::Result<()> {
+fn write_value(out: &mut impl Write, value: &Value) -> io::Result<()> {
     match value {
         Value::Null => Ok(()),
         Value::String(text) => write!(out, "{}", escape_html(text)),
@@ -102,7 +102,7 @@ fn cell(out: &mut impl Write, value: &Value) -> io::Result<()> {
             write!(out, "<ul>")?;
             for value in values {
                 write!(out, "<li>")?;
-                cell(out, value)?;
+                write_value(out, value)?;
                 write!(out, "</li>")?;
             }
             write!(out, "</ul>")
@@ -112,7 +112,7 @@ fn cell(out: &mut impl Write, value: &Value) -> io::Result<()> {
             write!(out, "<table>")?;
             for (name, value) in fields {
                 write!(out, "<tr><th>{}</th><td>", escape_html(name))?;
-                cell(out, value)?;
+                write_value(out, value)?;
                 write!(out, "</td></tr>")?;
             }
             write!(out, "</table>")
@@ -125,18 +125,18 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn shown(records: &[Value]) -> String {
+    fn render(records: &[Value]) -> String {
         let (mut out, mut table) = (Vec::new(), HtmlTable::default());
         for record in records {
-            table.record(&mut out, record.clone()).unwrap();
+            table.write_record(&mut out, record.clone()).unwrap();
         }
-        table.end(&mut out).unwrap();
+        table.close(&mut out).unwrap();
         String::from_utf8(out).unwrap()
     }
 
     #[test]
-    fn records_with_the_same_fields_are_one_table() {
-        let html = shown(&[
+    fn groups_records_with_same_fields_into_one_table() {
+        let html = render(&[
             json!({"id": 1, "name": "a"}),
             json!({"id": 2, "name": null}),
             json!({"id": 3}),
@@ -148,9 +148,9 @@ mod tests {
     }
 
     #[test]
-    fn what_strangers_wrote_stays_text() {
-        let evil = "<script>alert('x')</script>\"&\u{0}";
-        let html = shown(&[json!({ evil: { evil: [evil] } })]);
+    fn escapes_untrusted_values() {
+        let payload = "<script>alert('x')</script>\"&\u{0}";
+        let html = render(&[json!({ payload: { payload: [payload] } })]);
         assert!(
             !html.contains("<script") && !html.contains('\u{0}'),
             "{html}"

@@ -4,65 +4,65 @@ use std::collections::BTreeMap;
 use std::io::Read as _;
 
 use super::*;
-use crate::pieces::{self, Tag};
+use crate::pieces::{self, FrameTag};
 use domicile_ledger::model::Evidence;
 use ring::digest::{SHA256, digest};
 use serde_json::json;
 
 /// In-memory chunks, keyed by queue.
 #[derive(Default)]
-struct Kept(BTreeMap<i32, Vec<Vec<u8>>>);
+struct InMemoryChunks(BTreeMap<i32, Vec<Vec<u8>>>);
 
-impl ArchivePieces for Kept {
-    fn piece(&mut self, lane: i32, number: i32) -> io::Result<Zeroizing<Vec<u8>>> {
-        let part = self.0.get(&lane).and_then(|p| p.get(number as usize));
-        part.map(|piece| Zeroizing::new(piece.clone()))
-            .ok_or_else(malformed)
+impl ChunkSource for InMemoryChunks {
+    fn read_chunk(&mut self, queue: i32, number: i32) -> io::Result<Zeroizing<Vec<u8>>> {
+        let part = self.0.get(&queue).and_then(|p| p.get(number as usize));
+        part.map(|chunk| Zeroizing::new(chunk.clone()))
+            .ok_or_else(malformed_export)
     }
 }
 
-fn at(text: &str) -> Timestamp {
+fn timestamp(text: &str) -> Timestamp {
     text.parse().unwrap()
 }
 
 /// Builds the archive input for the given targets and their frames, split into small chunks.
-fn archive(targets: &[(&str, Vec<Frame>)]) -> (Contents, Kept) {
-    let mut kept = Kept::default();
+fn build_input(targets: &[(&str, Vec<Frame>)]) -> (ArchiveContents, InMemoryChunks) {
+    let mut source = InMemoryChunks::default();
     let mut parts = Vec::new();
-    for ((target, frames), lane) in targets.iter().zip(1..) {
+    for ((target, frames), queue) in targets.iter().zip(1..) {
         let mut stream = Vec::new();
         for frame in frames {
             let (tag, content) = match frame {
-                Frame::Collection(name) => (Tag::Collection, name.as_bytes()),
-                Frame::Record(json) => (Tag::Record, &json[..]),
-                Frame::File(name) => (Tag::File, name.as_bytes()),
-                Frame::Bytes(bytes) => (Tag::Bytes, &bytes[..]),
+                Frame::Collection(name) => (FrameTag::Collection, name.as_bytes()),
+                Frame::Record(json) => (FrameTag::Record, &json[..]),
+                Frame::File(name) => (FrameTag::File, name.as_bytes()),
+                Frame::Bytes(bytes) => (FrameTag::Bytes, &bytes[..]),
             };
-            pieces::write(&mut stream, tag, content);
+            pieces::write_frame(&mut stream, tag, content);
         }
-        let pieces: Vec<Vec<u8>> = stream.chunks(700).map(<[u8]>::to_vec).collect();
+        let chunks: Vec<Vec<u8>> = stream.chunks(700).map(<[u8]>::to_vec).collect();
         parts.push(ArchivePart {
             target: (*target).to_owned(),
-            queue: -lane,
-            chunk_count: i32::try_from(pieces.len()).unwrap(),
-            exported_at: at("2027-01-02T10:00:00Z"),
+            queue: -queue,
+            chunk_count: i32::try_from(chunks.len()).unwrap(),
+            exported_at: timestamp("2027-01-02T10:00:00Z"),
             evidence: Evidence::default(),
         });
-        kept.0.insert(-lane, pieces);
+        source.0.insert(-queue, chunks);
     }
-    let contents = Contents {
+    let contents = ArchiveContents {
         request: Uuid::nil(),
-        received_at: at("2027-01-01T10:00:00Z"),
+        received_at: timestamp("2027-01-01T10:00:00Z"),
         received_on: "2027-01-01".parse().unwrap(),
-        ready_at: at("2027-01-02T10:00:00Z"),
+        ready_at: timestamp("2027-01-02T10:00:00Z"),
         parts,
         omitted: Vec::new(),
     };
-    (contents, kept)
+    (contents, source)
 }
 
 /// Extracts every file that the central directory lists.
-fn unpacked(archive: Vec<u8>) -> BTreeMap<String, Vec<u8>> {
+fn unzip(archive: Vec<u8>) -> BTreeMap<String, Vec<u8>> {
     let mut zip = zip::ZipArchive::new(io::Cursor::new(archive)).unwrap();
     let mut files = BTreeMap::new();
     for n in 0..zip.len() {
@@ -83,7 +83,7 @@ fn record(value: &Value) -> Frame {
     Frame::Record(value.to_string().into_bytes())
 }
 
-fn text(files: &BTreeMap<String, Vec<u8>>, path: &str) -> String {
+fn file_text(files: &BTreeMap<String, Vec<u8>>, path: &str) -> String {
     let bytes = files
         .get(path)
         .unwrap_or_else(|| panic!("{path} in {:?}", files.keys()));
@@ -91,10 +91,10 @@ fn text(files: &BTreeMap<String, Vec<u8>>, path: &str) -> String {
 }
 
 #[test]
-fn everything_is_there_for_people_and_for_programs_with_its_hash() {
+fn archive_contains_html_json_files_and_checksums() {
     let order = json!({"id": 1, "what": "<b>tea</b>"});
     let photo = vec![7; 3_000];
-    let (contents, mut kept) = archive(&[
+    let (contents, mut source) = build_input(&[
         (
             "con",
             vec![
@@ -111,7 +111,7 @@ fn everything_is_there_for_people_and_for_programs_with_its_hash() {
         ),
         ("nothing", vec![]),
     ]);
-    let files = unpacked(write(Vec::new(), &contents, &mut kept).unwrap());
+    let files = unzip(write_archive(Vec::new(), &contents, &mut source).unwrap());
     let names: Vec<&str> = files.keys().map(String::as_str).collect();
     assert_eq!(
         names,
@@ -125,24 +125,24 @@ fn everything_is_there_for_people_and_for_programs_with_its_hash() {
             "manifest.json",
         ]
     );
-    let orders: Value = serde_json::from_str(&text(&files, "_con/shop.orders.json")).unwrap();
+    let orders: Value = serde_json::from_str(&file_text(&files, "_con/shop.orders.json")).unwrap();
     assert_eq!(orders, json!([order, {"id": 2, "what": null}]));
     assert_eq!(files["_con/files/u_1_.._photo #1.jpg"], photo);
-    let page = text(&files, "_con/_con.html");
+    let page = file_text(&files, "_con/_con.html");
     assert!(
         page.contains("&lt;b&gt;tea") && !page.contains("<b>"),
         "{page}"
     );
     assert!(page.contains("href=\"./files/u_1_.._photo%20%231-2.jpg\""));
-    let index = text(&files, "index.html");
+    let index = file_text(&files, "index.html");
     assert!(
         index.contains("href=\"./_con/_con.html\"") && index.contains("nothing: no data found")
     );
 
-    let manifest: Value = serde_json::from_str(&text(&files, "manifest.json")).unwrap();
-    let listed = manifest["files"].as_array().unwrap();
-    assert_eq!(listed.len(), files.len() - 1);
-    for file in listed {
+    let manifest: Value = serde_json::from_str(&file_text(&files, "manifest.json")).unwrap();
+    let entries = manifest["files"].as_array().unwrap();
+    assert_eq!(entries.len(), files.len() - 1);
+    for file in entries {
         let bytes = &files[file["path"].as_str().unwrap()];
         let hash = digest(&SHA256, bytes);
         let hash: String = hash.as_ref().iter().map(|b| format!("{b:02x}")).collect();
@@ -156,12 +156,12 @@ fn everything_is_there_for_people_and_for_programs_with_its_hash() {
 }
 
 #[test]
-fn a_long_table_is_several_pages() {
+fn splits_long_table_into_pages() {
     let row = json!({"text": "x".repeat(100_000)});
     let mut frames = vec![collection("mails")];
     frames.extend((0..50).map(|_| record(&row)));
-    let (contents, mut kept) = archive(&[("mail", frames)]);
-    let files = unpacked(write(Vec::new(), &contents, &mut kept).unwrap());
+    let (contents, mut source) = build_input(&[("mail", frames)]);
+    let files = unzip(write_archive(Vec::new(), &contents, &mut source).unwrap());
     let pages: Vec<&String> = files
         .keys()
         .filter(|k| k.starts_with("mail/") && k.ends_with(".html"))
@@ -171,18 +171,18 @@ fn a_long_table_is_several_pages() {
         ["mail/mail-2.html", "mail/mail-3.html", "mail/mail.html"]
     );
     for page in pages {
-        let page = text(&files, page);
+        let page = file_text(&files, page);
         assert!(page.contains("<h2>mails</h2>") && page.ends_with("</table>\n"));
     }
-    assert!(text(&files, "index.html").contains("page 3"));
+    assert!(file_text(&files, "index.html").contains("page 3"));
 }
 
 #[test]
-fn what_is_cut_off_is_no_archive() {
+fn fails_on_truncated_or_missing_chunks() {
     let frames = vec![collection("a"), record(&json!({"x": "y".repeat(2_000)}))];
-    let (mut contents, mut kept) = archive(&[("a", frames)]);
+    let (mut contents, mut source) = build_input(&[("a", frames)]);
     contents.parts[0].chunk_count -= 1;
-    assert!(write(Vec::new(), &contents, &mut kept).is_err());
+    assert!(write_archive(Vec::new(), &contents, &mut source).is_err());
     contents.parts[0].chunk_count += 2;
-    assert!(write(Vec::new(), &contents, &mut kept).is_err());
+    assert!(write_archive(Vec::new(), &contents, &mut source).is_err());
 }

@@ -15,146 +15,146 @@ use super::Caller;
 
 /// How long an allow decision is cached. This is also how long a revoked token or role remains
 /// effective.
-pub const YES: Duration = Duration::from_secs(10);
+pub const ALLOW_TTL: Duration = Duration::from_secs(10);
 /// The age at which an allow decision that is in use is refreshed in the background. Without this,
 /// all requests with the same token would wait for the API server when the decision expires.
-pub const AHEAD: Duration = Duration::from_secs(5);
+pub const REFRESH_AFTER: Duration = Duration::from_secs(5);
 /// How long a deny decision is cached. It is short so that a newly granted role takes effect
 /// quickly.
-pub const NO: Duration = Duration::from_secs(3);
+pub const DENY_TTL: Duration = Duration::from_secs(3);
 /// How long an allow decision remains usable while the API server is unavailable.
-pub const WITHOUT_SERVER: Duration = Duration::from_secs(300);
+pub const OUTAGE_TTL: Duration = Duration::from_secs(300);
 
 /// The lifetimes of cached decisions.
 #[derive(Clone, Copy, Debug)]
-pub struct Terms {
+pub struct CacheTtls {
     /// Lifetime of an allow decision.
-    pub yes: Duration,
+    pub allow: Duration,
     /// The age at which an allow decision that is in use is refreshed in the background.
-    pub ahead: Duration,
+    pub refresh_after: Duration,
     /// Lifetime of a deny decision.
-    pub no: Duration,
+    pub deny: Duration,
     /// Lifetime of an allow decision while the API server is unavailable.
-    pub without_server: Duration,
+    pub outage: Duration,
 }
 
-impl Default for Terms {
+impl Default for CacheTtls {
     /// Returns the lifetimes that the gateway uses.
     fn default() -> Self {
         Self {
-            yes: YES,
-            ahead: AHEAD,
-            no: NO,
-            without_server: WITHOUT_SERVER,
+            allow: ALLOW_TTL,
+            refresh_after: REFRESH_AFTER,
+            deny: DENY_TTL,
+            outage: OUTAGE_TTL,
         }
     }
 }
 
 /// Delay before a failed review is retried.
-pub const PAUSE: Duration = Duration::from_secs(2);
+pub const RETRY_BACKOFF: Duration = Duration::from_secs(2);
 /// A background refresh that has not completed after this time is considered lost. Must exceed the
 /// review timeout.
-const LOST: Duration = Duration::from_secs(10);
-const ENTRIES: u64 = 10_000;
+const REFRESH_LOST_AFTER: Duration = Duration::from_secs(10);
+const MAX_ENTRIES: u64 = 10_000;
 
 /// The API server's decision about a caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Access<T = Caller> {
+pub enum AccessDecision<T = Caller> {
     /// The caller is authenticated and authorized.
-    May(T),
+    Allowed(T),
     /// The caller is authenticated but not authorized.
-    MayNot(T),
+    Denied(T),
     /// The credentials were not accepted.
-    Unknown,
+    Unauthenticated,
 }
 
 /// The cached state for one key. In the gateway, the key is a token and a verb.
 #[derive(Debug)]
-pub struct Slot<T = Caller> {
-    terms: Terms,
+pub struct CacheEntry<T = Caller> {
+    ttls: CacheTtls,
     /// The latest decision, and when its review started.
-    known: Option<(Access<T>, Instant)>,
+    decision: Option<(AccessDecision<T>, Instant)>,
     /// When the last review failed, unless a review has succeeded since.
-    failed: Option<Instant>,
+    failed_at: Option<Instant>,
     /// When the running background refresh started.
-    asking: Option<Instant>,
+    refreshing_since: Option<Instant>,
 }
 
 /// The result of a cache lookup.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Next<T = Caller> {
+pub enum CacheLookup<T = Caller> {
     /// Use the cached decision.
-    Use(Access<T>),
+    Hit(AccessDecision<T>),
     /// Use the cached decision, and refresh it in the background.
-    Renew(Access<T>),
+    HitAndRefresh(AccessDecision<T>),
     /// Wait for a new review.
-    Ask,
+    Miss,
     /// A review has just failed, and no usable decision is cached.
-    Fail,
+    Unavailable,
 }
 
-impl<T: Clone> Slot<T> {
+impl<T: Clone> CacheEntry<T> {
     #[must_use]
-    pub fn new(terms: Terms) -> Self {
+    pub fn new(ttls: CacheTtls) -> Self {
         Self {
-            terms,
-            known: None,
-            failed: None,
-            asking: None,
+            ttls,
+            decision: None,
+            failed_at: None,
+            refreshing_since: None,
         }
     }
 
     /// Looks up the entry at `now`. Returning `HitAndRefresh` marks a refresh as running.
     #[must_use]
-    pub fn next(&mut self, now: Instant) -> Next<T> {
-        let terms = self.terms;
-        let since = |at: &Instant| now.saturating_duration_since(*at);
-        let paused = self.failed.is_some_and(|at| since(&at) < PAUSE);
-        if let Some((verdict, at)) = &self.known {
-            let age = since(at);
-            let may = matches!(verdict, Access::May(_));
+    pub fn lookup(&mut self, now: Instant) -> CacheLookup<T> {
+        let ttls = self.ttls;
+        let elapsed_since = |at: &Instant| now.saturating_duration_since(*at);
+        let in_backoff = self.failed_at.is_some_and(|at| elapsed_since(&at) < RETRY_BACKOFF);
+        if let Some((decision, at)) = &self.decision {
+            let age = elapsed_since(at);
+            let is_allowed = matches!(decision, AccessDecision::Allowed(_));
             // If a review failed recently, keep using the stale allow decision: making every
             // request wait for a retry would turn an API server outage into a gateway outage. An
             // older failure does not indicate a current outage.
-            let alone =
-                self.failed.is_some_and(|at| since(&at) < terms.yes) && age < terms.without_server;
-            let alone = may && alone;
-            if age < if may { terms.yes } else { terms.no } || alone {
-                let asking = self.asking.is_some_and(|at| since(&at) < LOST);
-                if may && age >= terms.ahead && !paused && !asking {
-                    self.asking = Some(now);
-                    return Next::Renew(verdict.clone());
+            let serve_stale =
+                self.failed_at.is_some_and(|at| elapsed_since(&at) < ttls.allow) && age < ttls.outage;
+            let serve_stale = is_allowed && serve_stale;
+            if age < if is_allowed { ttls.allow } else { ttls.deny } || serve_stale {
+                let is_refreshing = self.refreshing_since.is_some_and(|at| elapsed_since(&at) < REFRESH_LOST_AFTER);
+                if is_allowed && age >= ttls.refresh_after && !in_backoff && !is_refreshing {
+                    self.refreshing_since = Some(now);
+                    return CacheLookup::HitAndRefresh(decision.clone());
                 }
-                return Next::Use(verdict.clone());
+                return CacheLookup::Hit(decision.clone());
             }
         }
-        if paused { Next::Fail } else { Next::Ask }
+        if in_backoff { CacheLookup::Unavailable } else { CacheLookup::Miss }
     }
 
     /// Records the decision of a review that started at `started_at`.
-    pub fn said(&mut self, verdict: Access<T>, asked: Instant) {
+    pub fn record_decision(&mut self, decision: AccessDecision<T>, started_at: Instant) {
         // Of two concurrent reviews, the one that started later wins.
-        if self.outdated(asked) {
+        if self.is_superseded(started_at) {
             return;
         }
         *self = Self {
-            known: Some((verdict, asked)),
-            ..Self::new(self.terms)
+            decision: Some((decision, started_at)),
+            ..Self::new(self.ttls)
         };
     }
 
     /// Records the failure of a review that started at `started_at`, and repeats the lookup. Never
     /// requests an immediate retry of the failed review.
-    pub fn silent(&mut self, asked: Instant, now: Instant) -> Next<T> {
-        if !self.outdated(asked) {
-            self.asking = None;
-            self.failed = Some(now);
+    pub fn record_failure(&mut self, started_at: Instant, now: Instant) -> CacheLookup<T> {
+        if !self.is_superseded(started_at) {
+            self.refreshing_since = None;
+            self.failed_at = Some(now);
         }
-        self.next(now)
+        self.lookup(now)
     }
 
-    fn outdated(&self, asked: Instant) -> bool {
-        self.known.as_ref().is_some_and(|(_, at)| *at > asked)
+    fn is_superseded(&self, started_at: Instant) -> bool {
+        self.decision.as_ref().is_some_and(|(_, at)| *at > started_at)
     }
 }
 
@@ -164,82 +164,82 @@ impl<T: Clone> Slot<T> {
 /// The argument of `review` is true if the caller waits for the result, and false for a background
 /// refresh. `review` returns `Ok(None)` if the API server did not respond, and an error if it did
 /// not send the review. The error of a foreground review is propagated.
-pub async fn recall<T, E, F>(
-    slot: Arc<Mutex<Slot<T>>>,
-    ask: impl FnOnce(bool) -> F,
-) -> Result<Option<Access<T>>, E>
+pub async fn get_or_review<T, E, F>(
+    entry: Arc<Mutex<CacheEntry<T>>>,
+    review: impl FnOnce(bool) -> F,
+) -> Result<Option<AccessDecision<T>>, E>
 where
     T: Clone + Send + 'static,
     E: Send + 'static,
-    F: Future<Output = Result<Option<Access<T>>, E>> + Send + 'static,
+    F: Future<Output = Result<Option<AccessDecision<T>>, E>> + Send + 'static,
 {
-    let mut known = slot.lock().await;
-    let next = match known.next(Instant::now()) {
-        Next::Ask => {
-            let asked = Instant::now();
-            match ask(true).await? {
-                Some(verdict) => {
-                    known.said(verdict.clone(), asked);
-                    Next::Use(verdict)
+    let mut guard = entry.lock().await;
+    let lookup = match guard.lookup(Instant::now()) {
+        CacheLookup::Miss => {
+            let started_at = Instant::now();
+            match review(true).await? {
+                Some(decision) => {
+                    guard.record_decision(decision.clone(), started_at);
+                    CacheLookup::Hit(decision)
                 }
-                None => known.silent(asked, Instant::now()),
+                None => guard.record_failure(started_at, Instant::now()),
             }
         }
-        Next::Renew(verdict) => {
-            let (asked, answer, slot) = (Instant::now(), ask(false), slot.clone());
+        CacheLookup::HitAndRefresh(decision) => {
+            let (started_at, refresh, entry) = (Instant::now(), review(false), entry.clone());
             tokio::spawn(async move {
-                let said = answer.await;
-                let mut known = slot.lock().await;
-                match said {
-                    Ok(Some(verdict)) => known.said(verdict, asked),
-                    _ => drop(known.silent(asked, Instant::now())),
+                let result = refresh.await;
+                let mut guard = entry.lock().await;
+                match result {
+                    Ok(Some(decision)) => guard.record_decision(decision, started_at),
+                    _ => drop(guard.record_failure(started_at, Instant::now())),
                 }
             });
-            Next::Use(verdict)
+            CacheLookup::Hit(decision)
         }
-        settled => settled,
+        other => other,
     };
-    Ok(match next {
-        Next::Use(verdict) | Next::Renew(verdict) => Some(verdict),
-        Next::Ask | Next::Fail => None,
+    Ok(match lookup {
+        CacheLookup::Hit(decision) | CacheLookup::HitAndRefresh(decision) => Some(decision),
+        CacheLookup::Miss | CacheLookup::Unavailable => None,
     })
 }
 
 /// A bounded cache of access decisions. An entry's lock is held during a foreground review, so that
 /// concurrent requests with the same token cause a single review.
-pub struct Memory<T = Caller> {
-    slots: moka::sync::Cache<[u8; 32], Arc<Mutex<Slot<T>>>>,
-    terms: Terms,
+pub struct AccessCache<T = Caller> {
+    entries: moka::sync::Cache<[u8; 32], Arc<Mutex<CacheEntry<T>>>>,
+    ttls: CacheTtls,
 }
 
-impl<T> std::fmt::Debug for Memory<T> {
+impl<T> std::fmt::Debug for AccessCache<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Memory(..)")
     }
 }
 
-impl<T: Clone + Send + Sync + 'static> Memory<T> {
+impl<T: Clone + Send + Sync + 'static> AccessCache<T> {
     #[must_use]
-    pub fn new(terms: Terms) -> Self {
-        let slots = moka::sync::Cache::builder()
-            .max_capacity(ENTRIES)
-            .time_to_idle(terms.without_server)
+    pub fn new(ttls: CacheTtls) -> Self {
+        let entries = moka::sync::Cache::builder()
+            .max_capacity(MAX_ENTRIES)
+            .time_to_idle(ttls.outage)
             .build();
-        Self { slots, terms }
+        Self { entries, ttls }
     }
 
     /// Returns the entry for the key that consists of `key_parts`, such as a verb and a token.
     /// Creates the entry if necessary.
     #[must_use]
-    pub fn slot(&self, of: &[&str]) -> Arc<Mutex<Slot<T>>> {
+    pub fn entry(&self, key_parts: &[&str]) -> Arc<Mutex<CacheEntry<T>>> {
         let mut hash = Sha256::new();
-        for text in of {
+        for part in key_parts {
             // Length prefixes ensure that different lists never hash the same bytes.
-            hash.update((text.len() as u64).to_be_bytes());
-            hash.update(text);
+            hash.update((part.len() as u64).to_be_bytes());
+            hash.update(part);
         }
-        let empty = || Arc::new(Mutex::new(Slot::new(self.terms)));
-        self.slots.get_with(hash.finalize().into(), empty)
+        let new_entry = || Arc::new(Mutex::new(CacheEntry::new(self.ttls)));
+        self.entries.get_with(hash.finalize().into(), new_entry)
     }
 }
 
@@ -248,82 +248,82 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn may() -> Access {
-        Access::May(Caller::service("somebody"))
+    fn allowed() -> AccessDecision {
+        AccessDecision::Allowed(Caller::service("somebody"))
     }
 
-    fn may_not() -> Access {
-        Access::MayNot(Caller::service("somebody"))
+    fn denied() -> AccessDecision {
+        AccessDecision::Denied(Caller::service("somebody"))
     }
 
-    fn used(next: Next) -> Option<Access> {
-        match next {
-            Next::Use(verdict) | Next::Renew(verdict) => Some(verdict),
-            Next::Ask | Next::Fail => None,
+    fn cached_decision(lookup: CacheLookup) -> Option<AccessDecision> {
+        match lookup {
+            CacheLookup::Hit(decision) | CacheLookup::HitAndRefresh(decision) => Some(decision),
+            CacheLookup::Miss | CacheLookup::Unavailable => None,
         }
     }
 
     #[test]
-    fn a_yes_in_use_is_renewed_before_it_runs_out_by_one() {
-        let begin = Instant::now();
-        let at = |seconds| begin + Duration::from_secs(seconds);
-        let mut slot = Slot::new(Terms::default());
-        assert_eq!(slot.next(begin), Next::Ask);
-        slot.said(may(), begin);
-        assert_eq!(slot.next(at(4)), Next::Use(may()));
-        assert_eq!(slot.next(at(5)), Next::Renew(may()));
-        assert_eq!(slot.next(at(6)), Next::Use(may()), "only one refresh runs at a time");
-        slot.said(may(), at(5));
-        assert_eq!(slot.next(at(9)), Next::Use(may()));
-        assert_eq!(slot.next(at(15)), Next::Ask, "an unused decision expires");
-        slot.said(may_not(), at(15));
-        assert_eq!(slot.next(at(17)), Next::Use(may_not()));
-        assert_eq!(slot.next(at(18)), Next::Ask);
+    fn refreshes_allow_decision_once_before_expiry() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut entry = CacheEntry::new(CacheTtls::default());
+        assert_eq!(entry.lookup(start), CacheLookup::Miss);
+        entry.record_decision(allowed(), start);
+        assert_eq!(entry.lookup(at(4)), CacheLookup::Hit(allowed()));
+        assert_eq!(entry.lookup(at(5)), CacheLookup::HitAndRefresh(allowed()));
+        assert_eq!(entry.lookup(at(6)), CacheLookup::Hit(allowed()), "only one refresh runs at a time");
+        entry.record_decision(allowed(), at(5));
+        assert_eq!(entry.lookup(at(9)), CacheLookup::Hit(allowed()));
+        assert_eq!(entry.lookup(at(15)), CacheLookup::Miss, "an unused decision expires");
+        entry.record_decision(denied(), at(15));
+        assert_eq!(entry.lookup(at(17)), CacheLookup::Hit(denied()));
+        assert_eq!(entry.lookup(at(18)), CacheLookup::Miss);
     }
 
     #[test]
-    fn a_yes_outlives_the_api_server_for_a_while_and_a_no_does_not() {
-        let begin = Instant::now();
-        let at = |seconds| begin + Duration::from_secs(seconds);
-        let mut slot = Slot::new(Terms::default());
-        slot.said(may(), begin);
-        assert_eq!(slot.next(at(10)), Next::Ask);
-        assert_eq!(slot.silent(at(10), at(13)), Next::Use(may()));
-        assert_eq!(slot.next(at(14)), Next::Use(may()));
-        assert_eq!(slot.next(at(15)), Next::Renew(may()), "the retry runs in the background");
-        assert_eq!(slot.next(at(16)), Next::Use(may()));
-        assert_eq!(slot.silent(at(15), at(18)), Next::Use(may()));
-        assert_eq!(slot.silent(at(290), at(299)), Next::Use(may()));
-        assert_eq!(slot.silent(at(299), at(300)), Next::Fail);
-        slot.said(may_not(), at(400));
-        assert_eq!(slot.next(at(402)), Next::Use(may_not()));
-        assert_eq!(slot.silent(at(403), at(403)), Next::Fail);
-        assert_eq!(slot.next(at(404)), Next::Fail);
+    fn only_allow_decisions_are_served_stale_during_outage() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut entry = CacheEntry::new(CacheTtls::default());
+        entry.record_decision(allowed(), start);
+        assert_eq!(entry.lookup(at(10)), CacheLookup::Miss);
+        assert_eq!(entry.record_failure(at(10), at(13)), CacheLookup::Hit(allowed()));
+        assert_eq!(entry.lookup(at(14)), CacheLookup::Hit(allowed()));
+        assert_eq!(entry.lookup(at(15)), CacheLookup::HitAndRefresh(allowed()), "the retry runs in the background");
+        assert_eq!(entry.lookup(at(16)), CacheLookup::Hit(allowed()));
+        assert_eq!(entry.record_failure(at(15), at(18)), CacheLookup::Hit(allowed()));
+        assert_eq!(entry.record_failure(at(290), at(299)), CacheLookup::Hit(allowed()));
+        assert_eq!(entry.record_failure(at(299), at(300)), CacheLookup::Unavailable);
+        entry.record_decision(denied(), at(400));
+        assert_eq!(entry.lookup(at(402)), CacheLookup::Hit(denied()));
+        assert_eq!(entry.record_failure(at(403), at(403)), CacheLookup::Unavailable);
+        assert_eq!(entry.lookup(at(404)), CacheLookup::Unavailable);
     }
 
     #[test]
-    fn a_failure_of_long_ago_says_nothing_of_now() {
-        let begin = Instant::now();
-        let at = |seconds| begin + Duration::from_secs(seconds);
-        let mut slot = Slot::new(Terms::default());
-        slot.said(may(), begin);
-        assert_eq!(slot.silent(at(6), at(9)), Next::Use(may()));
-        assert_eq!(slot.next(at(18)), Next::Renew(may()));
-        assert_eq!(slot.next(at(19)), Next::Ask);
+    fn old_failure_does_not_extend_ttl() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut entry = CacheEntry::new(CacheTtls::default());
+        entry.record_decision(allowed(), start);
+        assert_eq!(entry.record_failure(at(6), at(9)), CacheLookup::Hit(allowed()));
+        assert_eq!(entry.lookup(at(18)), CacheLookup::HitAndRefresh(allowed()));
+        assert_eq!(entry.lookup(at(19)), CacheLookup::Miss);
     }
 
     #[test]
-    fn the_later_questions_answer_holds() {
-        let begin = Instant::now();
-        let at = |seconds| begin + Duration::from_secs(seconds);
-        let mut slot = Slot::new(Terms::default());
-        slot.said(may_not(), at(2));
-        slot.said(may(), at(1));
-        assert_eq!(slot.next(at(3)), Next::Use(may_not()));
-        assert_eq!(slot.silent(at(1), at(3)), Next::Use(may_not()));
+    fn later_review_wins() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut entry = CacheEntry::new(CacheTtls::default());
+        entry.record_decision(denied(), at(2));
+        entry.record_decision(allowed(), at(1));
+        assert_eq!(entry.lookup(at(3)), CacheLookup::Hit(denied()));
+        assert_eq!(entry.record_failure(at(1), at(3)), CacheLookup::Hit(denied()));
         assert_eq!(
-            slot.next(at(5)),
-            Next::Ask,
+            entry.lookup(at(5)),
+            CacheLookup::Miss,
             "no backoff: a later review succeeded"
         );
     }
@@ -333,39 +333,39 @@ mod tests {
         /// its TTL. The outage TTL applies only after a recent failure, and an earlier allow
         /// decision never overrides a denial.
         #[test]
-        fn nothing_older_than_the_bound_is_used(
+        fn never_serves_decision_beyond_its_ttl(
             events in prop::collection::vec((0u64..60, 0u8..4, 0u64..5), 1..60),
         ) {
             let mut now = Instant::now();
-            let mut slot = Slot::new(Terms::default());
-            let mut last: Option<(Access, Instant)> = None;
-            let mut failed: Option<Instant> = None;
-            for (wait, what, takes) in events {
+            let mut entry = CacheEntry::new(CacheTtls::default());
+            let mut last: Option<(AccessDecision, Instant)> = None;
+            let mut failed_at: Option<Instant> = None;
+            for (wait, outcome, latency) in events {
                 now += Duration::from_secs(wait);
-                let next = slot.next(now);
-                let ask = matches!(next, Next::Ask | Next::Renew(_));
-                if let Some(verdict) = used(next) {
-                    let (said, at) = last.clone().unwrap();
-                    prop_assert_eq!(&verdict, &said);
-                    let may = matches!(verdict, Access::May(_));
-                    let bound = match failed {
-                        _ if !may => NO,
-                        Some(at) if now - at < YES => WITHOUT_SERVER,
-                        _ => YES,
+                let lookup = entry.lookup(now);
+                let needs_review = matches!(lookup, CacheLookup::Miss | CacheLookup::HitAndRefresh(_));
+                if let Some(decision) = cached_decision(lookup) {
+                    let (latest, at) = last.clone().unwrap();
+                    prop_assert_eq!(&decision, &latest);
+                    let is_allowed = matches!(decision, AccessDecision::Allowed(_));
+                    let ttl = match failed_at {
+                        _ if !is_allowed => DENY_TTL,
+                        Some(at) if now - at < ALLOW_TTL => OUTAGE_TTL,
+                        _ => ALLOW_TTL,
                     };
-                    prop_assert!(now - at < bound);
+                    prop_assert!(now - at < ttl);
                 }
-                if ask {
-                    let asked = now;
-                    now += Duration::from_secs(takes);
-                    if what == 0 {
-                        let _ = slot.silent(asked, now);
-                        failed = Some(now);
+                if needs_review {
+                    let started_at = now;
+                    now += Duration::from_secs(latency);
+                    if outcome == 0 {
+                        let _ = entry.record_failure(started_at, now);
+                        failed_at = Some(now);
                     } else {
-                        let verdict = [may(), may_not(), Access::Unknown][usize::from(what - 1)].clone();
-                        slot.said(verdict.clone(), asked);
-                        last = Some((verdict, asked));
-                        failed = None;
+                        let decision = [allowed(), denied(), AccessDecision::Unauthenticated][usize::from(outcome - 1)].clone();
+                        entry.record_decision(decision.clone(), started_at);
+                        last = Some((decision, started_at));
+                        failed_at = None;
                     }
                 }
             }

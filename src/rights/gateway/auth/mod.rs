@@ -19,7 +19,7 @@ use std::sync::Arc;
 use axum::http::{HeaderMap, header};
 
 use super::problem::{Problem, ProblemKind};
-use reviews::Tokens;
+use reviews::TokenAuthenticator;
 
 /// An RBAC verb on the subresource `rightsworkflows/requests`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -145,42 +145,42 @@ pub enum PeerCertificate {
     /// The certificate's subject has exactly one common name.
     Named(Arc<str>),
     /// The certificate has no usable common name, or more than one.
-    Nameless,
+    Unnamed,
 }
 
 impl PeerCertificate {
     /// Extracts the common name from a certificate that the TLS handshake has verified.
     #[must_use]
-    pub fn of(der: &[u8]) -> Self {
+    pub fn from_der(der: &[u8]) -> Self {
         let Ok((_, cert)) = x509_parser::parse_x509_certificate(der) else {
-            return Self::Nameless;
+            return Self::Unnamed;
         };
         let mut names = cert.subject().iter_common_name();
         match (names.next().map(|n| n.as_str()), names.next()) {
             (Some(Ok(name)), None) if !name.is_empty() => Self::Named(name.into()),
-            _ => Self::Nameless,
+            _ => Self::Unnamed,
         }
     }
 }
 
 /// Authenticates callers by bearer token or client certificate, and authorizes them.
 #[derive(Debug)]
-pub struct Authentication {
-    tokens: Tokens,
-    allowed: BTreeSet<String>,
+pub struct Authenticator {
+    tokens: TokenAuthenticator,
+    allowed_common_names: BTreeSet<String>,
 }
 
-impl Authentication {
+impl Authenticator {
     /// Creates an authenticator. Client certificates with one of the `allowed_common_names` have
     /// full access.
     #[must_use]
-    pub fn new(tokens: Tokens, allowed: BTreeSet<String>) -> Self {
-        Self { tokens, allowed }
+    pub fn new(tokens: TokenAuthenticator, allowed_common_names: BTreeSet<String>) -> Self {
+        Self { tokens, allowed_common_names }
     }
 
     /// Drops the rate limiter state of idle clients. Call this periodically.
-    pub fn tidy(&self) {
-        self.tokens.tidy();
+    pub fn evict_idle(&self) {
+        self.tokens.evict_idle();
     }
 
     /// Authenticates the caller and checks that it is authorized for `verb`.
@@ -188,7 +188,7 @@ impl Authentication {
     /// # Errors
     /// Returns 401 for missing or invalid credentials, 403 if the caller is not authorized, and 503
     /// if the API server is unavailable.
-    pub async fn caller(
+    pub async fn authorize(
         &self,
         headers: &HeaderMap,
         peer: &Peer,
@@ -196,11 +196,11 @@ impl Authentication {
     ) -> Result<Caller, Problem> {
         // A token takes precedence over the certificate, because the connection may belong to a
         // proxy.
-        if let Some(token) = bearer(headers)? {
-            return self.tokens.caller(token, verb, peer.address).await;
+        if let Some(token) = bearer_token(headers)? {
+            return self.tokens.authorize(token, verb, peer.address).await;
         }
         match &peer.certificate {
-            PeerCertificate::Named(name) if self.allowed.contains(&**name) => {
+            PeerCertificate::Named(name) if self.allowed_common_names.contains(&**name) => {
                 // Kubernetes users have the prefix "user/", so the two kinds of name never collide.
                 Ok(Caller::service(format!("certificate/{name}")))
             }
@@ -209,7 +209,7 @@ impl Authentication {
                 "no credentials were provided: send a Kubernetes token in the header `Authorization: Bearer TOKEN`, for example a \
                  service account token from a projected volume or from `kubectl create token --audience`",
             )),
-            PeerCertificate::Named(_) | PeerCertificate::Nameless => Err(Problem::new(
+            PeerCertificate::Named(_) | PeerCertificate::Unnamed => Err(Problem::new(
                 ProblemKind::Forbidden,
                 "the client certificate's common name is not allowed to use this gateway: ask the administrator to add it to \
                  --allow-cn, or send a bearer token",
@@ -220,30 +220,30 @@ impl Authentication {
 
 /// Returns the request's bearer token, or `None` if there is no `Authorization` header. Fails if
 /// the header is repeated or does not hold a bearer token.
-pub fn bearer(headers: &HeaderMap) -> Result<Option<&str>, Problem> {
-    let wrong = |what: &str| {
+pub fn bearer_token(headers: &HeaderMap) -> Result<Option<&str>, Problem> {
+    let reject = |reason: &str| {
         Err(Problem::new(
             ProblemKind::Unauthenticated,
-            format!("{what}: send a single `Authorization: Bearer TOKEN` header"),
+            format!("{reason}: send a single `Authorization: Bearer TOKEN` header"),
         ))
     };
-    let mut all = headers.get_all(header::AUTHORIZATION).iter();
-    let Some(value) = all.next() else {
+    let mut values = headers.get_all(header::AUTHORIZATION).iter();
+    let Some(value) = values.next() else {
         return Ok(None);
     };
-    if all.next().is_some() {
-        return wrong("the request has more than one Authorization header");
+    if values.next().is_some() {
+        return reject("the request has more than one Authorization header");
     }
     let parts = value.to_str().ok().and_then(|text| text.split_once(' '));
     match parts {
         Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => {
             let token = token.trim();
             if token.is_empty() || token.len() > 16 << 10 {
-                return wrong("the bearer token is empty or longer than 16 KiB");
+                return reject("the bearer token is empty or longer than 16 KiB");
             }
             Ok(Some(token))
         }
-        _ => wrong("the Authorization header does not contain a bearer token"),
+        _ => reject("the Authorization header does not contain a bearer token"),
     }
 }
 
@@ -252,7 +252,7 @@ mod tests {
     use super::*;
     use axum::http::HeaderValue;
 
-    fn with(values: &[&'static str]) -> HeaderMap {
+    fn auth_headers(values: &[&'static str]) -> HeaderMap {
         let mut headers = HeaderMap::new();
         for v in values {
             headers.append(header::AUTHORIZATION, HeaderValue::from_static(v));
@@ -261,24 +261,24 @@ mod tests {
     }
 
     #[test]
-    fn what_is_a_token() {
-        assert_eq!(bearer(&with(&[])), Ok(None));
-        assert_eq!(bearer(&with(&["Bearer abc"])), Ok(Some("abc")));
-        assert_eq!(bearer(&with(&["bearer  abc"])), Ok(Some("abc")));
-        for wrong in [
+    fn parses_bearer_token_and_rejects_malformed_headers() {
+        assert_eq!(bearer_token(&auth_headers(&[])), Ok(None));
+        assert_eq!(bearer_token(&auth_headers(&["Bearer abc"])), Ok(Some("abc")));
+        assert_eq!(bearer_token(&auth_headers(&["bearer  abc"])), Ok(Some("abc")));
+        for invalid in [
             &["Basic abc"][..],
             &["Bearer "],
             &["Bearer"],
             &["Bearer a", "Bearer b"],
         ] {
-            let problem = bearer(&with(wrong)).unwrap_err();
-            assert_eq!(problem.kind, ProblemKind::Unauthenticated, "{wrong:?}");
+            let problem = bearer_token(&auth_headers(invalid)).unwrap_err();
+            assert_eq!(problem.kind, ProblemKind::Unauthenticated, "{invalid:?}");
         }
     }
 
     #[test]
-    fn a_certificate_has_exactly_one_name() {
-        let of = |names: &[&str]| {
+    fn certificate_requires_exactly_one_common_name() {
+        let parse = |names: &[&str]| {
             let mut params = rcgen::CertificateParams::default();
             params.distinguished_name = rcgen::DistinguishedName::new();
             for name in names {
@@ -287,14 +287,14 @@ mod tests {
                     .push(rcgen::DnType::CommonName, *name);
             }
             let key = rcgen::KeyPair::generate().unwrap();
-            PeerCertificate::of(params.self_signed(&key).unwrap().der())
+            PeerCertificate::from_der(params.self_signed(&key).unwrap().der())
         };
-        assert_eq!(of(&["forms"]), PeerCertificate::Named("forms".into()));
-        assert_eq!(of(&[]), PeerCertificate::Nameless);
-        assert_eq!(of(&[""]), PeerCertificate::Nameless);
+        assert_eq!(parse(&["forms"]), PeerCertificate::Named("forms".into()));
+        assert_eq!(parse(&[]), PeerCertificate::Unnamed);
+        assert_eq!(parse(&[""]), PeerCertificate::Unnamed);
         assert_eq!(
-            PeerCertificate::of(b"no certificate"),
-            PeerCertificate::Nameless
+            PeerCertificate::from_der(b"no certificate"),
+            PeerCertificate::Unnamed
         );
     }
 }

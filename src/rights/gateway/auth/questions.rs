@@ -15,7 +15,7 @@ use domicile_api::GROUP;
 
 /// The workflow for which access is reviewed, and the token audiences that it accepts.
 #[derive(Clone, Debug)]
-pub struct Subject {
+pub struct ReviewScope {
     pub namespace: String,
     pub workflow: String,
     /// A token must be issued for at least one of these audiences.
@@ -24,29 +24,29 @@ pub struct Subject {
 
 /// A client for the token and access reviews of one workflow.
 #[derive(Clone)]
-pub struct Questions {
+pub struct ReviewClient {
     client: Client,
-    subject: Subject,
+    scope: ReviewScope,
 }
 
-impl Questions {
+impl ReviewClient {
     #[must_use]
-    pub fn new(client: Client, subject: Subject) -> Self {
-        Self { client, subject }
+    pub fn new(client: Client, scope: ReviewScope) -> Self {
+        Self { client, scope }
     }
 
     #[must_use]
-    pub fn subject(&self) -> &Subject {
-        &self.subject
+    pub fn scope(&self) -> &ReviewScope {
+        &self.scope
     }
 
     /// Returns the name and details of the token's user, or `None` if the token is not valid for an
     /// accepted audience. Fails if the API server call fails.
-    pub async fn whose(&self, token: &str) -> Result<Option<(String, UserInfo)>, &'static str> {
+    pub async fn review_token(&self, token: &str) -> Result<Option<(String, UserInfo)>, &'static str> {
         let review = TokenReview {
             spec: TokenReviewSpec {
                 token: token.to_owned(),
-                audiences: Some(self.subject.audiences.clone()),
+                audiences: Some(self.scope.audiences.clone()),
             },
             ..TokenReview::default()
         };
@@ -54,7 +54,7 @@ impl Questions {
         let status = api
             .create(&PostParams::default(), &review)
             .await
-            .map_err(|e| kind_of(&e))?
+            .map_err(|e| redact_error(&e))?
             .status
             .unwrap_or_default();
         if status.authenticated != Some(true) {
@@ -62,12 +62,12 @@ impl Questions {
         }
         // An authenticator without audience support leaves the list empty. The token is then valid
         // only for the API server's own audience.
-        let ours = status
+        let audience_matches = status
             .audiences
             .unwrap_or_default()
             .iter()
-            .any(|a| self.subject.audiences.contains(a));
-        let user = status.user.filter(|_| ours);
+            .any(|a| self.scope.audiences.contains(a));
+        let user = status.user.filter(|_| audience_matches);
         Ok(user.and_then(|user| {
             let name = user.username.clone().filter(|name| !name.is_empty())?;
             Some((name, user))
@@ -76,7 +76,7 @@ impl Questions {
 
     /// Returns whether `user` may perform `verb` on the workflow's requests. Fails if the API
     /// server call fails.
-    pub async fn may(&self, user: UserInfo, verb: &str) -> Result<bool, &'static str> {
+    pub async fn is_allowed(&self, user: UserInfo, verb: &str) -> Result<bool, &'static str> {
         let review = SubjectAccessReview {
             spec: SubjectAccessReviewSpec {
                 user: user.username,
@@ -86,13 +86,13 @@ impl Questions {
                     .extra
                     .map(|e| e.into_iter().collect::<BTreeMap<_, _>>()),
                 resource_attributes: Some(ResourceAttributes {
-                    namespace: Some(self.subject.namespace.clone()),
+                    namespace: Some(self.scope.namespace.clone()),
                     verb: Some(verb.to_owned()),
                     group: Some(GROUP.to_owned()),
                     version: Some("*".to_owned()),
                     resource: Some("rightsworkflows".to_owned()),
                     subresource: Some("requests".to_owned()),
-                    name: Some(self.subject.workflow.clone()),
+                    name: Some(self.scope.workflow.clone()),
                     ..ResourceAttributes::default()
                 }),
                 ..SubjectAccessReviewSpec::default()
@@ -100,18 +100,18 @@ impl Questions {
             ..SubjectAccessReview::default()
         };
         let api: Api<SubjectAccessReview> = Api::all(self.client.clone());
-        let answer = api
+        let response = api
             .create(&PostParams::default(), &review)
             .await
-            .map_err(|e| kind_of(&e))?;
-        let status = answer.status.unwrap_or_default();
+            .map_err(|e| redact_error(&e))?;
+        let status = response.status.unwrap_or_default();
         Ok(status.allowed && status.denied != Some(true))
     }
 }
 
 /// Returns a static description of the error. The original message may quote the request, which
 /// contains the token.
-fn kind_of(e: &kube::Error) -> &'static str {
+fn redact_error(e: &kube::Error) -> &'static str {
     match e {
         kube::Error::Api(s) if s.is_forbidden() => {
             "forbidden: this pod's service account needs the ClusterRole domicile-rights-gateway, which the operator binds"

@@ -15,67 +15,67 @@ use kube::Client;
 use tokio::sync::Semaphore;
 use tracing::warn;
 
-use super::memory::{Access, Memory, Terms, recall};
-use super::questions::{Questions, Subject};
+use super::memory::{AccessDecision, AccessCache, CacheTtls, get_or_review};
+use super::questions::{ReviewClient, ReviewScope};
 use super::{Caller, StaffPermissions, Verb};
 use crate::gateway::metrics::Metrics;
 use crate::gateway::problem::{Problem, ProblemKind};
 use domicile_api::GROUP;
 
 /// Timeout for all API server calls that review one token and verb.
-const CALL: Duration = Duration::from_secs(3);
+const REVIEW_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of concurrent reviews. Foreground reviews and background refreshes each have this
 /// limit, so a flood of invalid tokens cannot starve the refreshes. Further reviews queue within
 /// [`REVIEW_TIMEOUT`].
-const AT_A_TIME: usize = 16;
+const MAX_CONCURRENT_REVIEWS: usize = 16;
 /// Rate limit for foreground reviews per IP address. A well-behaved client needs one review per
 /// token and verb, and another after it has been idle. Background refreshes do not count.
-const PER_SECOND: NonZeroU32 = NonZeroU32::MIN.saturating_add(19);
-const AT_ONCE: NonZeroU32 = NonZeroU32::MIN.saturating_add(99);
+const REVIEWS_PER_SECOND: NonZeroU32 = NonZeroU32::MIN.saturating_add(19);
+const REVIEW_BURST: NonZeroU32 = NonZeroU32::MIN.saturating_add(99);
 
 /// Authenticates and authorizes bearer tokens, and caches the decisions.
-pub struct Tokens {
-    server: Arc<Server>,
-    memory: Memory,
-    asked: DefaultKeyedRateLimiter<IpAddr>,
+pub struct TokenAuthenticator {
+    reviewer: Arc<Reviewer>,
+    cache: AccessCache,
+    rate_limiter: DefaultKeyedRateLimiter<IpAddr>,
 }
 
 /// Runs reviews under the concurrency limits and the timeout.
-struct Server {
-    questions: Questions,
-    room: Semaphore,
-    renewals: Semaphore,
+struct Reviewer {
+    client: ReviewClient,
+    foreground_permits: Semaphore,
+    refresh_permits: Semaphore,
     metrics: Arc<Metrics>,
 }
 
-impl std::fmt::Debug for Tokens {
+impl std::fmt::Debug for TokenAuthenticator {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Tokens")
-            .field("subject", self.server.questions.subject())
-            .field("memory", &self.memory)
+            .field("subject", self.reviewer.client.scope())
+            .field("memory", &self.cache)
             .finish_non_exhaustive()
     }
 }
 
-impl Tokens {
+impl TokenAuthenticator {
     #[must_use]
-    pub fn new(client: Client, subject: Subject, metrics: Arc<Metrics>) -> Self {
-        let quota = Quota::per_second(PER_SECOND).allow_burst(AT_ONCE);
+    pub fn new(client: Client, scope: ReviewScope, metrics: Arc<Metrics>) -> Self {
+        let quota = Quota::per_second(REVIEWS_PER_SECOND).allow_burst(REVIEW_BURST);
         Self {
-            server: Arc::new(Server {
-                questions: Questions::new(client, subject),
-                room: Semaphore::new(AT_A_TIME),
-                renewals: Semaphore::new(AT_A_TIME),
+            reviewer: Arc::new(Reviewer {
+                client: ReviewClient::new(client, scope),
+                foreground_permits: Semaphore::new(MAX_CONCURRENT_REVIEWS),
+                refresh_permits: Semaphore::new(MAX_CONCURRENT_REVIEWS),
                 metrics,
             }),
-            memory: Memory::new(Terms::default()),
-            asked: DefaultKeyedRateLimiter::keyed(quota),
+            cache: AccessCache::new(CacheTtls::default()),
+            rate_limiter: DefaultKeyedRateLimiter::keyed(quota),
         }
     }
 
     /// Drops the rate limiter state of idle IP addresses. Call this periodically.
-    pub fn tidy(&self) {
-        self.asked.retain_recent();
+    pub fn evict_idle(&self) {
+        self.rate_limiter.retain_recent();
     }
 
     /// Returns the token's user if that user is authorized for `verb`.
@@ -83,49 +83,49 @@ impl Tokens {
     /// # Errors
     /// Returns 401 for an invalid token, 403 if the user is not authorized, 429 if `client_ip` sent
     /// too many uncached tokens, and 503 if the API server is unavailable.
-    pub async fn caller(&self, token: &str, verb: Verb, from: IpAddr) -> Result<Caller, Problem> {
-        let slot = self.memory.slot(&[verb.name(), token]);
-        let said = recall(slot, |waited_for| {
-            let within = !waited_for || self.asked.check_key(&neighbourhood(from)).is_ok();
-            let (server, token) = (self.server.clone(), token.to_owned());
+    pub async fn authorize(&self, token: &str, verb: Verb, client_ip: IpAddr) -> Result<Caller, Problem> {
+        let entry = self.cache.entry(&[verb.name(), token]);
+        let decision = get_or_review(entry, |is_foreground| {
+            let within_rate_limit = !is_foreground || self.rate_limiter.check_key(&rate_limit_key(client_ip)).is_ok();
+            let (reviewer, token) = (self.reviewer.clone(), token.to_owned());
             async move {
-                if !within {
-                    return Err(Problem::passing(
+                if !within_rate_limit {
+                    return Err(Problem::retryable(
                         ProblemKind::RateLimited,
                         "too many new tokens were sent from this IP address: reuse the same token until it is due for renewal",
                         Duration::from_secs(1),
                     ));
                 }
-                let room = if waited_for {
-                    &server.room
+                let permits = if is_foreground {
+                    &reviewer.foreground_permits
                 } else {
-                    &server.renewals
+                    &reviewer.refresh_permits
                 };
-                Ok(server.ask(&token, verb, room).await)
+                Ok(reviewer.try_review(&token, verb, permits).await)
             }
         });
-        let subject = self.server.questions.subject();
-        match said.await? {
-            Some(Access::May(caller)) => Ok(caller),
-            Some(Access::MayNot(_)) => Err(Problem::new(
+        let scope = self.reviewer.client.scope();
+        match decision.await? {
+            Some(AccessDecision::Allowed(caller)) => Ok(caller),
+            Some(AccessDecision::Denied(_)) => Err(Problem::new(
                 ProblemKind::Forbidden,
                 format!(
                     "permission denied: the token's user needs an RBAC role with verb {verb} on rightsworkflows/requests (API group \
                      {GROUP}) for workflow {} in namespace {}",
-                    subject.workflow,
-                    subject.namespace,
+                    scope.workflow,
+                    scope.namespace,
                     verb = verb.name(),
                 ),
             )),
-            Some(Access::Unknown) => Err(Problem::new(
+            Some(AccessDecision::Unauthenticated) => Err(Problem::new(
                 ProblemKind::Unauthenticated,
                 format!(
                     "the Kubernetes API server rejected the token because it is invalid, has expired or was not issued for audience \
                      {}: request a new token for that audience",
-                    subject.audiences.join(" or ")
+                    scope.audiences.join(" or ")
                 ),
             )),
-            None => Err(Problem::passing(
+            None => Err(Problem::retryable(
                 ProblemKind::AuthenticationUnavailable,
                 "failed to verify the token with the Kubernetes API server, so the request was not processed. Retry later",
                 Duration::from_secs(2),
@@ -134,24 +134,24 @@ impl Tokens {
     }
 }
 
-impl Server {
+impl Reviewer {
     /// Reviews the token and records the result in the metrics. Returns `None` if the review fails
     /// or times out.
-    async fn ask(&self, token: &str, verb: Verb, room: &Semaphore) -> Option<Access> {
-        let said = tokio::time::timeout(CALL, self.review(token, verb, room)).await;
-        match said.unwrap_or(Err("timed out after 3s")) {
-            Ok(verdict) => {
-                self.metrics.reviewed(match verdict {
-                    Access::May(_) => "allowed",
-                    Access::MayNot(_) => "denied",
-                    Access::Unknown => "unknown",
+    async fn try_review(&self, token: &str, verb: Verb, permits: &Semaphore) -> Option<AccessDecision> {
+        let result = tokio::time::timeout(REVIEW_TIMEOUT, self.review(token, verb, permits)).await;
+        match result.unwrap_or(Err("timed out after 3s")) {
+            Ok(decision) => {
+                self.metrics.record_review(match decision {
+                    AccessDecision::Allowed(_) => "allowed",
+                    AccessDecision::Denied(_) => "denied",
+                    AccessDecision::Unauthenticated => "unknown",
                 });
-                Some(verdict)
+                Some(decision)
             }
-            Err(why) => {
-                self.metrics.reviewed("failed");
+            Err(reason) => {
+                self.metrics.record_review("failed");
                 // `reason` is a static string, so it cannot contain the token.
-                warn!(error = why, "failed to review a token with the API server");
+                warn!(error = reason, "failed to review a token with the API server");
                 None
             }
         }
@@ -161,31 +161,31 @@ impl Server {
         &self,
         token: &str,
         verb: Verb,
-        room: &Semaphore,
-    ) -> Result<Access, &'static str> {
-        let Ok(_permit) = room.acquire().await else {
+        permits: &Semaphore,
+    ) -> Result<AccessDecision, &'static str> {
+        let Ok(_permit) = permits.acquire().await else {
             return Err("the gateway is shutting down");
         };
-        let Some((name, user)) = self.questions.whose(token).await? else {
-            return Ok(Access::Unknown);
+        let Some((name, user)) = self.client.review_token(token).await? else {
+            return Ok(AccessDecision::Unauthenticated);
         };
-        let may = |verb: Verb| self.questions.may(user.clone(), verb.name());
+        let is_allowed = |verb: Verb| self.client.is_allowed(user.clone(), verb.name());
         let mut caller = Caller::service(format!("user/{name}"));
-        if !may(verb).await? {
-            return Ok(Access::MayNot(caller));
+        if !is_allowed(verb).await? {
+            return Ok(AccessDecision::Denied(caller));
         }
         // Cached together with the verb, so that an API server outage cannot make staff pass for a service integration.
-        if matches!(verb, Verb::Create | Verb::Update) && may(Verb::Identify).await? {
-            let (approve, fetch) = tokio::try_join!(may(Verb::Approve), may(Verb::Fetch))?;
+        if matches!(verb, Verb::Create | Verb::Update) && is_allowed(Verb::Identify).await? {
+            let (approve, fetch) = tokio::try_join!(is_allowed(Verb::Approve), is_allowed(Verb::Fetch))?;
             caller.staff = Some(StaffPermissions { approve, fetch });
         }
-        Ok(Access::May(caller))
+        Ok(AccessDecision::Allowed(caller))
     }
 }
 
 /// Returns the rate limiting key for an address. IPv6 addresses are grouped by /64, because a
 /// single host can own a whole /64.
-fn neighbourhood(address: IpAddr) -> IpAddr {
+fn rate_limit_key(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(v6) => Ipv6Addr::from_bits(v6.to_bits() & !u128::from(u64::MAX)).into(),
         v4 @ IpAddr::V4(_) => v4,
@@ -197,11 +197,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_ipv6_host_counts_once() {
-        let of = |a: &str| neighbourhood(a.parse().unwrap());
-        assert_eq!(of("2001:db8::1"), of("2001:db8::ffff:1"));
-        assert_ne!(of("2001:db8::1"), of("2001:db8:0:1::1"));
-        assert_ne!(of("192.0.2.1"), of("192.0.2.2"));
-        assert_eq!(of("::ffff:192.0.2.1"), of("192.0.2.1"));
+    fn groups_ipv6_addresses_by_64_prefix() {
+        let key = |a: &str| rate_limit_key(a.parse().unwrap());
+        assert_eq!(key("2001:db8::1"), key("2001:db8::ffff:1"));
+        assert_ne!(key("2001:db8::1"), key("2001:db8:0:1::1"));
+        assert_ne!(key("192.0.2.1"), key("192.0.2.2"));
+        assert_eq!(key("::ffff:192.0.2.1"), key("192.0.2.1"));
     }
 }

@@ -11,7 +11,7 @@ use uuid::Uuid;
 use domicile_api::rights_workflow::Regime;
 use domicile_ledger::model::{Channel, PrivacyRequestKind};
 
-fn sealed(n: u128) -> EncryptedSubmission {
+fn submission(n: u128) -> EncryptedSubmission {
     EncryptedSubmission {
         id: Uuid::from_u128(n),
         kind: PrivacyRequestKind::Deletion,
@@ -36,244 +36,244 @@ fn sealed(n: u128) -> EncryptedSubmission {
 
 /// How the fake ledger handles one transaction.
 #[derive(Clone, Copy, Debug)]
-enum Does {
+enum Behavior {
     /// Commits and responds.
-    Commits,
+    Commit,
     /// Commits, but the response is lost.
-    CommitsUnheard,
+    CommitAndLoseResponse,
     /// Fails without committing.
-    Away,
-    Full,
+    Unavailable,
+    DiskFull,
     /// Commits after two seconds.
-    Hangs,
+    SlowCommit,
 }
 
 /// A ledger that follows `script`, last entry first, and commits once the script is empty.
 #[derive(Default)]
-struct Fake {
+struct FakeLedger {
     rows: StdMutex<BTreeMap<Uuid, usize>>,
-    sizes: StdMutex<Vec<usize>>,
-    next: StdMutex<Vec<Does>>,
+    batch_sizes: StdMutex<Vec<usize>>,
+    script: StdMutex<Vec<Behavior>>,
     /// The ledger rejects every transaction that contains this ID.
     poison: Option<Uuid>,
 }
 
-impl FilingLedger for Fake {
-    fn file<'a>(
+impl SubmissionStore for FakeLedger {
+    fn submit<'a>(
         &'a self,
-        sealed: &'a [EncryptedSubmission],
+        submissions: &'a [EncryptedSubmission],
     ) -> BoxFuture<'a, Result<Vec<SubmitResult>, LedgerError>> {
         async move {
             sleep(Duration::from_millis(5)).await;
-            self.sizes.lock().unwrap().push(sealed.len());
-            if sealed.iter().any(|s| Some(s.id) == self.poison) {
+            self.batch_sizes.lock().unwrap().push(submissions.len());
+            if submissions.iter().any(|s| Some(s.id) == self.poison) {
                 return Err(LedgerError::Rejected("23514".into()));
             }
-            let does = self.next.lock().unwrap().pop().unwrap_or(Does::Commits);
-            match does {
-                Does::Away => return Err(LedgerError::Unavailable("away")),
-                Does::Full => return Err(LedgerError::ResourceExhausted("its disk is full")),
-                Does::Hangs => sleep(Duration::from_secs(2)).await,
-                Does::Commits | Does::CommitsUnheard => {}
+            let behavior = self.script.lock().unwrap().pop().unwrap_or(Behavior::Commit);
+            match behavior {
+                Behavior::Unavailable => return Err(LedgerError::Unavailable("away")),
+                Behavior::DiskFull => return Err(LedgerError::ResourceExhausted("its disk is full")),
+                Behavior::SlowCommit => sleep(Duration::from_secs(2)).await,
+                Behavior::Commit | Behavior::CommitAndLoseResponse => {}
             }
             let mut rows = self.rows.lock().unwrap();
-            let filed = sealed
+            let results = submissions
                 .iter()
                 .map(|s| {
-                    let there = rows.contains_key(&s.id);
+                    let is_stored = rows.contains_key(&s.id);
                     rows.entry(s.id).or_insert(1);
-                    if there { SubmitResult::Duplicate(s.id) } else { SubmitResult::Created }
+                    if is_stored { SubmitResult::Duplicate(s.id) } else { SubmitResult::Created }
                 })
                 .collect();
-            match does {
-                Does::CommitsUnheard => Err(LedgerError::Unavailable("unheard")),
-                _ => Ok(filed),
+            match behavior {
+                Behavior::CommitAndLoseResponse => Err(LedgerError::Unavailable("unheard")),
+                _ => Ok(results),
             }
         }
         .boxed()
     }
 }
 
-fn start(fake: Fake, room: usize) -> (Arc<Fake>, GroupCommit, JoinSet<()>) {
-    let fake = Arc::new(fake);
-    let (group_commit, tasks) = GroupCommit::start(fake.clone(), Arc::default(), room);
-    (fake, group_commit, tasks)
+fn start(ledger: FakeLedger, capacity: usize) -> (Arc<FakeLedger>, GroupCommit, JoinSet<()>) {
+    let ledger = Arc::new(ledger);
+    let (group_commit, tasks) = GroupCommit::start(ledger.clone(), Arc::default(), capacity);
+    (ledger, group_commit, tasks)
 }
 
-fn until() -> Instant {
+fn deadline() -> Instant {
     Instant::now() + Duration::from_secs(5)
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_comes_together_goes_together() {
-    let (fake, group_commit, _tasks) = start(Fake::default(), 2000);
-    let all = (0..1000).map(|n| {
+async fn batches_concurrent_submissions() {
+    let (ledger, group_commit, _tasks) = start(FakeLedger::default(), 2000);
+    let calls = (0..1000).map(|n| {
         let group_commit = group_commit.clone();
-        async move { group_commit.file(sealed(n), until()).await }
+        async move { group_commit.submit(submission(n), deadline()).await }
     });
-    for filed in futures::future::join_all(all).await {
-        assert_eq!(filed, Ok(SubmitResult::Created));
+    for result in futures::future::join_all(calls).await {
+        assert_eq!(result, Ok(SubmitResult::Created));
     }
-    assert_eq!(fake.rows.lock().unwrap().len(), 1000);
-    let sizes = fake.sizes.lock().unwrap().clone();
+    assert_eq!(ledger.rows.lock().unwrap().len(), 1000);
+    let sizes = ledger.batch_sizes.lock().unwrap().clone();
     assert!(sizes.len() <= 10, "{sizes:?}");
-    assert!(sizes.iter().all(|n| *n <= BATCH), "{sizes:?}");
+    assert!(sizes.iter().all(|n| *n <= MAX_BATCH_SIZE), "{sizes:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_comes_during_a_commit_goes_in_the_next() {
-    let (fake, group_commit, _tasks) = start(Fake::default(), 2000);
-    let all = (0..500u64).map(|n| {
+async fn submissions_during_a_commit_join_the_next_batch() {
+    let (ledger, group_commit, _tasks) = start(FakeLedger::default(), 2000);
+    let calls = (0..500u64).map(|n| {
         let group_commit = group_commit.clone();
         async move {
             sleep(Duration::from_millis(n)).await;
-            let began = Instant::now();
+            let started_at = Instant::now();
             assert_eq!(
-                group_commit.file(sealed(n.into()), until()).await,
+                group_commit.submit(submission(n.into()), deadline()).await,
                 Ok(SubmitResult::Created)
             );
-            began.elapsed()
+            started_at.elapsed()
         }
     });
-    let took = futures::future::join_all(all).await;
+    let latencies = futures::future::join_all(calls).await;
     // The latency covers the rest of the running commit and the submission's own commit, plus timer
     // granularity.
     assert!(
-        took.iter().all(|t| *t <= Duration::from_millis(14)),
-        "{took:?}"
+        latencies.iter().all(|t| *t <= Duration::from_millis(14)),
+        "{latencies:?}"
     );
-    let transactions = fake.sizes.lock().unwrap().len();
+    let transactions = ledger.batch_sizes.lock().unwrap().len();
     assert!(transactions <= 110, "{transactions}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_hangs_holds_up_nobody_for_long() {
-    let fake = Fake::default();
-    *fake.next.lock().unwrap() = vec![Does::Hangs];
-    let (_fake, group_commit, _tasks) = start(fake, 10);
-    let began = Instant::now();
+async fn slow_commit_does_not_block_next_batch() {
+    let ledger = FakeLedger::default();
+    *ledger.script.lock().unwrap() = vec![Behavior::SlowCommit];
+    let (_fake, group_commit, _tasks) = start(ledger, 10);
+    let started_at = Instant::now();
     let first = tokio::spawn({
         let group_commit = group_commit.clone();
-        async move { group_commit.file(sealed(1), until()).await }
+        async move { group_commit.submit(submission(1), deadline()).await }
     });
     sleep(Duration::from_millis(6)).await;
-    assert_eq!(group_commit.file(sealed(2), until()).await, Ok(SubmitResult::Created));
-    assert!(began.elapsed() < 3 * TURN, "{:?}", began.elapsed());
+    assert_eq!(group_commit.submit(submission(2), deadline()).await, Ok(SubmitResult::Created));
+    assert!(started_at.elapsed() < 3 * OVERLAP_AFTER, "{:?}", started_at.elapsed());
     assert_eq!(first.await.unwrap(), Ok(SubmitResult::Created));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_commit_that_nobody_heard_of_is_found_again() {
-    let fake = Fake::default();
+async fn retry_detects_commit_whose_response_was_lost() {
+    let ledger = FakeLedger::default();
     // The script runs last entry first.
-    *fake.next.lock().unwrap() = vec![Does::Commits, Does::Away, Does::CommitsUnheard];
-    let (fake, group_commit, _tasks) = start(fake, 10);
-    let filed = group_commit.file(sealed(7), until()).await;
-    assert_eq!(filed, Ok(SubmitResult::Duplicate(Uuid::from_u128(7))));
-    assert_eq!(fake.rows.lock().unwrap().len(), 1);
+    *ledger.script.lock().unwrap() = vec![Behavior::Commit, Behavior::Unavailable, Behavior::CommitAndLoseResponse];
+    let (ledger, group_commit, _tasks) = start(ledger, 10);
+    let result = group_commit.submit(submission(7), deadline()).await;
+    assert_eq!(result, Ok(SubmitResult::Duplicate(Uuid::from_u128(7))));
+    assert_eq!(ledger.rows.lock().unwrap().len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_waits_too_long_is_told_so_in_time() {
-    let fake = Fake::default();
-    *fake.next.lock().unwrap() = vec![Does::Away; 10_000];
-    let (_fake, group_commit, _tasks) = start(fake, 10);
-    let began = Instant::now();
+async fn returns_unavailable_by_the_deadline() {
+    let ledger = FakeLedger::default();
+    *ledger.script.lock().unwrap() = vec![Behavior::Unavailable; 10_000];
+    let (_fake, group_commit, _tasks) = start(ledger, 10);
+    let started_at = Instant::now();
     assert_eq!(
-        group_commit.file(sealed(1), until()).await,
-        Err(FilingTrouble::Away)
+        group_commit.submit(submission(1), deadline()).await,
+        Err(SubmitError::Unavailable)
     );
-    let together = group_commit.file_together(vec![sealed(2), sealed(3)], until());
-    assert_eq!(together.await, Err(FilingTrouble::Away));
-    assert!(began.elapsed() <= Duration::from_secs(10));
+    let batch = group_commit.submit_batch(vec![submission(2), submission(3)], deadline());
+    assert_eq!(batch.await, Err(SubmitError::Unavailable));
+    assert!(started_at.elapsed() <= Duration::from_secs(10));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_ledger_is_not_asked_again() {
-    let fake = Fake::default();
-    *fake.next.lock().unwrap() = vec![Does::Full];
-    let (fake, group_commit, _tasks) = start(fake, 10);
-    let full = Err(FilingTrouble::Full("its disk is full"));
-    assert_eq!(group_commit.file(sealed(1), until()).await, full);
-    assert_eq!(fake.sizes.lock().unwrap().len(), 1);
+async fn does_not_retry_when_ledger_is_full() {
+    let ledger = FakeLedger::default();
+    *ledger.script.lock().unwrap() = vec![Behavior::DiskFull];
+    let (ledger, group_commit, _tasks) = start(ledger, 10);
+    let full = Err(SubmitError::ResourceExhausted("its disk is full"));
+    assert_eq!(group_commit.submit(submission(1), deadline()).await, full);
+    assert_eq!(ledger.batch_sizes.lock().unwrap().len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_the_ledger_refuses_keeps_out_none_of_the_others() {
-    let fake = Fake {
+async fn rejected_submission_does_not_fail_its_batch() {
+    let ledger = FakeLedger {
         poison: Some(Uuid::from_u128(3)),
-        ..Fake::default()
+        ..FakeLedger::default()
     };
-    let (fake, group_commit, _tasks) = start(fake, 100);
-    let all = (0..50).map(|n| {
+    let (ledger, group_commit, _tasks) = start(ledger, 100);
+    let calls = (0..50).map(|n| {
         let group_commit = group_commit.clone();
-        async move { (n, group_commit.file(sealed(n), until()).await) }
+        async move { (n, group_commit.submit(submission(n), deadline()).await) }
     });
-    for (n, filed) in futures::future::join_all(all).await {
-        let wanted = if n == 3 {
-            Err(FilingTrouble::Refused)
+    for (n, result) in futures::future::join_all(calls).await {
+        let expected = if n == 3 {
+            Err(SubmitError::Rejected)
         } else {
             Ok(SubmitResult::Created)
         };
-        assert_eq!(filed, wanted, "{n}");
+        assert_eq!(result, expected, "{n}");
     }
-    assert_eq!(fake.rows.lock().unwrap().len(), 49);
+    assert_eq!(ledger.rows.lock().unwrap().len(), 49);
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_room_nothing_is_taken() {
-    let fake = Fake::default();
-    *fake.next.lock().unwrap() = vec![Does::Away; 100_000];
-    let (fake, group_commit, _tasks) = start(fake, 4);
-    let all = (0..2000).map(|n| {
+async fn rejects_submissions_when_queue_is_full() {
+    let ledger = FakeLedger::default();
+    *ledger.script.lock().unwrap() = vec![Behavior::Unavailable; 100_000];
+    let (ledger, group_commit, _tasks) = start(ledger, 4);
+    let calls = (0..2000).map(|n| {
         let group_commit = group_commit.clone();
-        async move { group_commit.file(sealed(n), until()).await }
+        async move { group_commit.submit(submission(n), deadline()).await }
     });
-    let answers = futures::future::join_all(all).await;
-    let busy = answers
+    let results = futures::future::join_all(calls).await;
+    let busy = results
         .iter()
-        .filter(|a| **a == Err(FilingTrouble::Busy))
+        .filter(|a| **a == Err(SubmitError::QueueFull))
         .count();
-    assert!(busy >= 2000 - IN_FLIGHT * BATCH - 4, "{busy}");
-    assert!(answers.iter().all(Result::is_err));
-    assert!(fake.rows.lock().unwrap().is_empty());
+    assert!(busy >= 2000 - MAX_CONCURRENT_BATCHES * MAX_BATCH_SIZE - 4, "{busy}");
+    assert!(results.iter().all(Result::is_err));
+    assert!(ledger.rows.lock().unwrap().is_empty());
 }
 
 /// Whatever the ledger does, an acknowledged submission is stored exactly once.
 #[tokio::test(start_paused = true)]
-async fn nobody_is_told_what_is_not_so() {
+async fn results_match_ledger_state_under_random_faults() {
     use rand::SeedableRng as _;
     for seed in 0..200 {
         let mut rng = rand::rngs::StdRng::seed_from_u64(seed);
-        let fake = Fake::default();
-        *fake.next.lock().unwrap() = (0..300)
+        let ledger = FakeLedger::default();
+        *ledger.script.lock().unwrap() = (0..300)
             .map(|_| match rng.random_range(0..6) {
-                0..2 => Does::Commits,
-                2..4 => Does::CommitsUnheard,
-                4 => Does::Away,
-                _ => Does::Full,
+                0..2 => Behavior::Commit,
+                2..4 => Behavior::CommitAndLoseResponse,
+                4 => Behavior::Unavailable,
+                _ => Behavior::DiskFull,
             })
             .collect();
-        let (fake, group_commit, _tasks) = start(fake, 64);
-        let all = (0..200).map(|n| {
+        let (ledger, group_commit, _tasks) = start(ledger, 64);
+        let calls = (0..200).map(|n| {
             let group_commit = group_commit.clone();
             let wait = Duration::from_millis(rng.random_range(0..50));
             async move {
                 sleep(wait).await;
                 (
                     Uuid::from_u128(n),
-                    group_commit.file(sealed(n), until()).await,
+                    group_commit.submit(submission(n), deadline()).await,
                 )
             }
         });
-        for (id, answer) in futures::future::join_all(all).await {
-            let there = fake.rows.lock().unwrap().contains_key(&id);
-            match answer {
-                Ok(SubmitResult::Created) => assert!(there, "seed {seed}"),
-                Ok(SubmitResult::Duplicate(own)) => assert!(there && own == id, "seed {seed}"),
+        for (id, result) in futures::future::join_all(calls).await {
+            let is_stored = ledger.rows.lock().unwrap().contains_key(&id);
+            match result {
+                Ok(SubmitResult::Created) => assert!(is_stored, "seed {seed}"),
+                Ok(SubmitResult::Duplicate(stored_id)) => assert!(is_stored && stored_id == id, "seed {seed}"),
                 Ok(SubmitResult::Conflict(_)) => panic!("seed {seed}"),
-                Err(FilingTrouble::Busy | FilingTrouble::Refused) => assert!(!there, "seed {seed}"),
-                Err(FilingTrouble::Away | FilingTrouble::Full(_)) => {}
+                Err(SubmitError::QueueFull | SubmitError::Rejected) => assert!(!is_stored, "seed {seed}"),
+                Err(SubmitError::Unavailable | SubmitError::ResourceExhausted(_)) => {}
             }
         }
     }

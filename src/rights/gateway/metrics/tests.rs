@@ -4,16 +4,16 @@ use super::*;
 use serde_json::{Value, json};
 
 #[test]
-fn what_is_shown() {
+fn renders_expected_series() {
     let metrics = Metrics::default();
-    let labels = Labels {
+    let labels = SubmissionLabels {
         kind: "deletion".into(),
         regime: "eu-gdpr".into(),
         channel: "api".into(),
     };
-    metrics.filed(&labels, FilingOutcome::Accepted);
-    metrics.refused(ProblemKind::TooLarge);
-    metrics.backlog(&tally(&json!([
+    metrics.record_submission(&labels, SubmissionOutcome::Accepted);
+    metrics.record_problem(ProblemKind::TooLarge);
+    metrics.update_backlog(&counts_with_targets(&json!([
         {"target": "accounts", "regions": ["a"], "parked": 0, "ready": 1, "leased": 0, "waiting": 2, "settling": 0,
          "done": 0, "failing": 2, "raised": 0, "overdue": 0},
         {"target": "accounts", "regions": ["b"], "parked": 0, "ready": 0, "leased": 0, "waiting": 1, "settling": 0,
@@ -21,8 +21,8 @@ fn what_is_shown() {
         {"target": "oldcache", "regions": ["a"], "parked": 1, "ready": 3, "leased": 0, "waiting": 0, "settling": 0,
          "done": 0, "failing": 0, "raised": 0, "overdue": 0, "retired": true},
     ])));
-    let up = metrics.in_flight();
-    let text = metrics.text();
+    let guard = metrics.track_request();
+    let text = metrics.render();
     for line in [
         "rights_requests_total{type=\"deletion\",regime=\"eu-gdpr\",channel=\"api\",outcome=\"accepted\"} 1",
         "rights_refused_total{reason=\"too-large\"} 1",
@@ -37,14 +37,14 @@ fn what_is_shown() {
     ] {
         assert!(text.contains(line), "{line} in\n{text}");
     }
-    drop(up);
-    assert!(metrics.text().contains("rights_requests_in_flight 0"));
+    drop(guard);
+    assert!(metrics.render().contains("rights_requests_in_flight 0"));
     // A target's series is removed once the target has no steps.
-    metrics.backlog(&tally(&json!([])));
-    assert!(!metrics.text().contains("oldcache"));
+    metrics.update_backlog(&counts_with_targets(&json!([])));
+    assert!(!metrics.render().contains("oldcache"));
 }
 
-fn tally(targets: &Value) -> Tally {
+fn counts_with_targets(targets: &Value) -> Tally {
     serde_json::from_value(json!({
         "at": "2027-01-28T00:00:00Z", "open": 3, "targets": targets,
         "requests": [{"state": "open", "count": 3, "overdue": 1, "withinDay": 1, "withinWeek": 1, "withinMonth": 3}],
@@ -60,7 +60,7 @@ fn tally(targets: &Value) -> Tally {
 #[test]
 fn every_metric_is_documented() {
     let doc = include_str!("../../../../docs/metrics.md");
-    for line in Metrics::default().text().lines() {
+    for line in Metrics::default().render().lines() {
         if let Some(name) = line
             .strip_prefix("# HELP ")
             .and_then(|l| l.split(' ').next())

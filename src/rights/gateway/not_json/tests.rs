@@ -4,47 +4,47 @@ use super::super::strict_json::parse;
 use proptest::prelude::*;
 
 /// Returns the error message for a body that must be rejected.
-fn said(body: impl AsRef<[u8]>) -> String {
+fn error_message(body: impl AsRef<[u8]>) -> String {
     parse(body.as_ref()).expect_err("the body must be rejected").detail
 }
 
-const WHOLE: &str = r#"{"kind":"deletion","identifiers":{"customerId":"Zoë-4711"}}"#;
+const VALID_BODY: &str = r#"{"kind":"deletion","identifiers":{"customerId":"Zoë-4711"}}"#;
 
 #[test]
-fn a_mark_before_utf_8_is_passed_over() {
-    let marked = format!("\u{feff}{WHOLE}");
-    assert_eq!(parse(marked.as_bytes()), parse(WHOLE.as_bytes()));
-    assert!(said(format!("\u{feff}{marked}")).contains("invisible character"));
+fn skips_utf8_byte_order_mark() {
+    let with_bom = format!("\u{feff}{VALID_BODY}");
+    assert_eq!(parse(with_bom.as_bytes()), parse(VALID_BODY.as_bytes()));
+    assert!(error_message(format!("\u{feff}{with_bom}")).contains("invisible character"));
 }
 
 #[test]
-fn another_encoding_is_named_with_its_place() {
-    let wide =
-        |bytes: fn(u16) -> [u8; 2]| -> Vec<u8> { WHOLE.encode_utf16().flat_map(bytes).collect() };
+fn reports_wrong_encoding_with_position() {
+    let utf16 =
+        |bytes: fn(u16) -> [u8; 2]| -> Vec<u8> { VALID_BODY.encode_utf16().flat_map(bytes).collect() };
     for bytes in [
-        wide(u16::to_le_bytes),
-        wide(u16::to_be_bytes),
-        [b"\xff\xfe".to_vec(), wide(u16::to_le_bytes)].concat(),
-        [b"\xfe\xff".to_vec(), wide(u16::to_be_bytes)].concat(),
+        utf16(u16::to_le_bytes),
+        utf16(u16::to_be_bytes),
+        [b"\xff\xfe".to_vec(), utf16(u16::to_le_bytes)].concat(),
+        [b"\xfe\xff".to_vec(), utf16(u16::to_be_bytes)].concat(),
     ] {
-        assert!(said(&bytes).contains("UTF-16"), "{}", said(&bytes));
+        assert!(error_message(&bytes).contains("UTF-16"), "{}", error_message(&bytes));
     }
     // Windows-1252 has one byte for the ë, and here it is the 51st character.
-    let latin: Vec<u8> = WHOLE
+    let latin: Vec<u8> = VALID_BODY
         .chars()
         .map(|c| u8::try_from(u32::from(c)).unwrap())
         .collect();
-    let words = said(&latin);
-    assert!(words.contains("not valid UTF-8"), "{words}");
-    assert!(words.contains("line 1, column 51"), "{words}");
-    let broken_off = WHOLE.as_bytes().split(|b| *b == 0xab).next().unwrap();
-    assert!(said(broken_off).contains("ends in the middle of a UTF-8 character"));
-    assert!(said(b"\x1f\x8b\x08\0\0\0").contains("compressed"));
+    let message = error_message(&latin);
+    assert!(message.contains("not valid UTF-8"), "{message}");
+    assert!(message.contains("line 1, column 51"), "{message}");
+    let truncated = VALID_BODY.as_bytes().split(|b| *b == 0xab).next().unwrap();
+    assert!(error_message(truncated).contains("ends in the middle of a UTF-8 character"));
+    assert!(error_message(b"\x1f\x8b\x08\0\0\0").contains("compressed"));
 }
 
 #[test]
-fn what_people_and_programs_write_is_refused_with_its_cause() {
-    for (body, cause, place) in [
+fn diagnoses_common_mistakes() {
+    for (body, cause, position) in [
         ("", "the request body is empty", ""),
         (" \r\n", "the request body is empty", ""),
         (
@@ -127,27 +127,27 @@ fn what_people_and_programs_write_is_refused_with_its_cause() {
         ("kind: deletion\nidentifiers: {customerId: 1}", "YAML", ""),
         ("---\nkind: deletion", "YAML", ""),
     ] {
-        let words = said(body);
+        let message = error_message(body);
         assert!(
-            words.contains(cause) && words.contains(place),
-            "{body:?}: {words}"
+            message.contains(cause) && message.contains(position),
+            "{body:?}: {message}"
         );
     }
 }
 
 #[test]
-fn the_first_fault_is_the_one_that_is_named() {
-    let words = said("{\"a\":1], \"b\": 'x'}");
-    assert!(words.contains("not valid JSON"), "{words}");
+fn reports_the_first_error() {
+    let message = error_message("{\"a\":1], \"b\": 'x'}");
+    assert!(message.contains("not valid JSON"), "{message}");
 }
 
 proptest! {
     /// Parsing never panics, error messages never quote the input, and valid JSON is parsed
     /// correctly.
     #[test]
-    fn any_text_is_read_or_has_a_cause(secret in "[qxz]{8,12}", mix in "[\\{\\}\\[\\]\",:' \\\\n0-9a-c“#/\u{a0}-]{0,40}", cut in 0usize..50) {
-        let body = format!("{mix}{secret}{mix}");
-        let body = &body.as_bytes()[..cut.min(body.len())];
+    fn arbitrary_input_parses_or_fails_without_leaking_content(secret in "[qxz]{8,12}", noise in "[\\{\\}\\[\\]\",:' \\\\n0-9a-c“#/\u{a0}-]{0,40}", len in 0usize..50) {
+        let body = format!("{noise}{secret}{noise}");
+        let body = &body.as_bytes()[..len.min(body.len())];
         match parse(body) {
             Ok(value) => prop_assert_eq!(value, serde_json::from_slice::<serde_json::Value>(body).unwrap()),
             Err(problem) => prop_assert!(!problem.detail.contains(&secret) && problem.detail.len() > 20),

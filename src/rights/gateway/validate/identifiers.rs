@@ -10,18 +10,18 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
-use super::Sent;
+use super::SubmissionMode;
 use crate::gateway::problem::{Fault, ProblemKind};
-use crate::gateway::strict_json::{Fields, type_of};
+use crate::gateway::strict_json::{FieldReader, json_type_name};
 use domicile_connectors::check_combination_limit;
 use domicile_ledger::model::{Identifiers, PrivacyRequestKind};
 use domicile_ledger::spelling::trim;
 use domicile_ledger::workflow_file::Workflow;
 
-pub const VALUE_MAX: usize = 512;
-pub const IDENTIFIERS_MAX: usize = 16;
-pub const EACH_MAX: usize = 8;
-pub const VALUES_MAX: usize = 32;
+pub const MAX_VALUE_BYTES: usize = 512;
+pub const MAX_IDENTIFIERS: usize = 16;
+pub const MAX_VALUES_PER_IDENTIFIER: usize = 8;
+pub const MAX_VALUES_PER_REQUEST: usize = 32;
 
 /// The value of an identifier, or a list of 1 to 8 values if the data subject has several, such as two email addresses. All values must
 /// belong to the same data subject.
@@ -48,95 +48,95 @@ pub enum OneValue {
 
 /// Takes the `identifiers` field from a request and validates it. The identifiers that the targets
 /// require must be present, unless the request is executed manually or is submitted as incomplete.
-pub fn identifiers(
-    fields: &mut Fields,
+pub fn parse_identifiers(
+    fields: &mut FieldReader,
     workflow: &Workflow,
-    (kind, sent): (Option<PrivacyRequestKind>, Sent),
+    (kind, mode): (Option<PrivacyRequestKind>, SubmissionMode),
     faults: &mut Vec<Fault>,
 ) -> Option<Identifiers> {
-    let at = fields.pointer("identifiers");
-    let known = workflow.identifiers.join(", ");
+    let pointer = fields.pointer("identifiers");
+    let valid_names = workflow.identifiers.join(", ");
     let Some(value) = fields.take("identifiers") else {
-        let why = format!("identify the data subject by at least one of {known}");
-        fields.missing("identifiers", &why, faults);
+        let hint = format!("identify the data subject by at least one of {valid_names}");
+        fields.report_missing("identifiers", &hint, faults);
         return None;
     };
-    let given = Fields::of(value, at.clone(), faults)?.rest();
-    let before = faults.len();
-    if given.is_empty() || given.len() > IDENTIFIERS_MAX {
+    let supplied = FieldReader::new(value, pointer.clone(), faults)?.into_remaining();
+    let fault_count = faults.len();
+    if supplied.is_empty() || supplied.len() > MAX_IDENTIFIERS {
         let detail = format!(
-            "a request must have 1 to {IDENTIFIERS_MAX} identifiers, but this one has {}; valid identifiers are: {known}",
-            given.len()
+            "a request must have 1 to {MAX_IDENTIFIERS} identifiers, but this one has {}; valid identifiers are: {valid_names}",
+            supplied.len()
         );
-        faults.push(Fault::new(ProblemKind::InvalidIdentifier, at, detail));
+        faults.push(Fault::new(ProblemKind::InvalidIdentifier, pointer, detail));
         return None;
     }
-    let (given, strange): (Vec<_>, Vec<_>) = given
+    let (supplied, unknown): (Vec<_>, Vec<_>) = supplied
         .into_iter()
         .partition(|(name, _)| workflow.identifiers.contains(name));
-    if !strange.is_empty() {
+    if !unknown.is_empty() {
         let detail = format!(
-            "{} of the identifier names {} not configured in workflow {}; valid identifiers are: {known}",
-            strange.len(),
-            if strange.len() == 1 { "is" } else { "are" },
+            "{} of the identifier names {} not configured in workflow {}; valid identifiers are: {valid_names}",
+            unknown.len(),
+            if unknown.len() == 1 { "is" } else { "are" },
             workflow.name,
         );
         faults.push(Fault::new(
             ProblemKind::UnknownIdentifier,
-            at.clone(),
+            pointer.clone(),
             detail,
         ));
     }
-    let mut all = BTreeMap::new();
-    for (name, value) in given {
-        let values = values(value, &format!("{at}/{name}"), faults);
-        all.insert(name, values);
+    let mut values_by_name = BTreeMap::new();
+    for (name, value) in supplied {
+        let values = parse_values(value, &format!("{pointer}/{name}"), faults);
+        values_by_name.insert(name, values);
     }
-    let count: usize = all.values().map(BTreeSet::len).sum();
-    if count > VALUES_MAX {
+    let count: usize = values_by_name.values().map(BTreeSet::len).sum();
+    if count > MAX_VALUES_PER_REQUEST {
         let detail = format!(
-            "a request can have at most {VALUES_MAX} identifier values in total, but this one has {count}: submit a separate request \
+            "a request can have at most {MAX_VALUES_PER_REQUEST} identifier values in total, but this one has {count}: submit a separate request \
              for each data subject"
         );
         faults.push(Fault::new(
             ProblemKind::InvalidIdentifier,
-            at.clone(),
+            pointer.clone(),
             detail,
         ));
     }
-    let asked = !kind.is_some_and(PrivacyRequestKind::is_manual);
-    if asked && sent != Sent::Incomplete && faults.len() == before {
-        lacking(workflow, &all, &at, faults);
+    let uses_targets = !kind.is_some_and(PrivacyRequestKind::is_manual);
+    if uses_targets && mode != SubmissionMode::Incomplete && faults.len() == fault_count {
+        check_required_identifiers(workflow, &values_by_name, &pointer, faults);
     }
-    let each = all.iter().flat_map(|(name, values)| {
+    let pairs = values_by_name.iter().flat_map(|(name, values)| {
         let values = values.iter();
         values.map(|value| (name.as_str(), value.as_str()))
     });
-    let identifiers: Identifiers = each.collect();
-    if asked && faults.len() == before {
-        too_many(workflow, &identifiers, &at, faults);
+    let identifiers: Identifiers = pairs.collect();
+    if uses_targets && faults.len() == fault_count {
+        check_target_combinations(workflow, &identifiers, &pointer, faults);
     }
-    (faults.len() == before).then_some(identifiers)
+    (faults.len() == fault_count).then_some(identifiers)
 }
 
 /// Parses the values of one identifier into a sorted set without duplicates.
-fn values(given: Value, at: &str, faults: &mut Vec<Fault>) -> BTreeSet<String> {
-    let Value::Array(given) = given else {
-        return text(given, at.to_owned(), faults).into_iter().collect();
+fn parse_values(input: Value, pointer: &str, faults: &mut Vec<Fault>) -> BTreeSet<String> {
+    let Value::Array(input) = input else {
+        return parse_value(input, pointer.to_owned(), faults).into_iter().collect();
     };
-    let invalid = |detail: String| Fault::new(ProblemKind::InvalidIdentifier, at, detail);
-    if given.is_empty() {
-        let why =
+    let invalid = |detail: String| Fault::new(ProblemKind::InvalidIdentifier, pointer, detail);
+    if input.is_empty() {
+        let message =
             "the list of identifier values is empty: omit the identifier if its value is not known";
-        faults.push(invalid(why.to_owned()));
+        faults.push(invalid(message.to_owned()));
     }
-    let each = given.into_iter().enumerate();
-    let values: BTreeSet<String> = each
-        .filter_map(|(n, value)| text(value, format!("{at}/{n}"), faults))
+    let items = input.into_iter().enumerate();
+    let values: BTreeSet<String> = items
+        .filter_map(|(n, value)| parse_value(value, format!("{pointer}/{n}"), faults))
         .collect();
-    if values.len() > EACH_MAX {
+    if values.len() > MAX_VALUES_PER_IDENTIFIER {
         faults.push(invalid(format!(
-            "an identifier can have at most {EACH_MAX} values, but this one has {}: submit a separate request for each data subject",
+            "an identifier can have at most {MAX_VALUES_PER_IDENTIFIER} values, but this one has {}: submit a separate request for each data subject",
             values.len()
         )));
     }
@@ -144,11 +144,11 @@ fn values(given: Value, at: &str, faults: &mut Vec<Fault>) -> BTreeSet<String> {
 }
 
 /// Converts one identifier value to a string, or records a fault.
-fn text(value: Value, at: String, faults: &mut Vec<Fault>) -> Option<String> {
-    let (kind, why) = match value {
-        Value::String(text) => match unusable(&text) {
+fn parse_value(value: Value, pointer: String, faults: &mut Vec<Fault>) -> Option<String> {
+    let (kind, detail) = match value {
+        Value::String(text) => match value_error(&text) {
             None => return Some(text),
-            Some(why) => (ProblemKind::InvalidIdentifier, why),
+            Some(detail) => (ProblemKind::InvalidIdentifier, detail),
         },
         Value::Number(number) if !number.is_f64() => return Some(number.to_string()),
         Value::Number(_) => (
@@ -164,16 +164,16 @@ fn text(value: Value, at: String, faults: &mut Vec<Fault>) -> Option<String> {
             ProblemKind::WrongType,
             format!(
                 "wrong type for an identifier value: expected a string, an integer or a list of these, got {}",
-                type_of(&other)
+                json_type_name(&other)
             ),
         ),
     };
-    faults.push(Fault::new(kind, at, why));
+    faults.push(Fault::new(kind, pointer, detail));
     None
 }
 
 /// Returns an error message if `value` is not a valid identifier value.
-fn unusable(value: &str) -> Option<String> {
+fn value_error(value: &str) -> Option<String> {
     if trim(value).is_empty() {
         return Some(
             "the identifier value is empty: omit the identifier if its value is not known"
@@ -181,9 +181,9 @@ fn unusable(value: &str) -> Option<String> {
         );
     }
     let len = value.len();
-    if len > VALUE_MAX {
+    if len > MAX_VALUE_BYTES {
         return Some(format!(
-            "an identifier value must be 1 to {VALUE_MAX} bytes long in UTF-8, but this one has {len} bytes"
+            "an identifier value must be 1 to {MAX_VALUE_BYTES} bytes long in UTF-8, but this one has {len} bytes"
         ));
     }
     // PostgreSQL cannot store NUL. Other control characters are never part of a real identifier,
@@ -194,44 +194,44 @@ fn unusable(value: &str) -> Option<String> {
 }
 
 /// Records a fault for each target that requires an identifier that was not supplied.
-fn lacking(
+fn check_required_identifiers(
     workflow: &Workflow,
-    given: &BTreeMap<String, BTreeSet<String>>,
-    at: &str,
+    supplied: &BTreeMap<String, BTreeSet<String>>,
+    pointer: &str,
     faults: &mut Vec<Fault>,
 ) {
     for target in &workflow.targets {
         // The common case. Grouping alternatives copies every rule and compares them pairwise, which is too slow for each request.
         let used = target.system.required();
-        if used.iter().all(|name| given.contains_key(name)) {
+        if used.iter().all(|name| supplied.contains_key(name)) {
             continue;
         }
         let requirements = target.system.requirements();
-        if let Some(missing) = requirements.missing(|name| given.contains_key(name)) {
+        if let Some(missing) = requirements.missing(|name| supplied.contains_key(name)) {
             let detail = format!(
                 "target {} cannot process the request without {}: provide every identifier that the target requires",
                 target.name, missing.description
             );
-            faults.push(Fault::new(ProblemKind::MissingIdentifier, at, detail));
+            faults.push(Fault::new(ProblemKind::MissingIdentifier, pointer, detail));
         }
     }
 }
 
 /// Records a fault for each target in which a rule would need more combinations of values than a
 /// worker accepts.
-fn too_many(workflow: &Workflow, person: &Identifiers, at: &str, faults: &mut Vec<Fault>) {
+fn check_target_combinations(workflow: &Workflow, identifiers: &Identifiers, pointer: &str, faults: &mut Vec<Fault>) {
     for target in &workflow.targets {
-        let refused = target
+        let error = target
             .system
             .needs()
             .iter()
-            .find_map(|names| check_combination_limit(person, names).err());
-        if let Some(failure) = refused {
+            .find_map(|names| check_combination_limit(identifiers, names).err());
+        if let Some(failure) = error {
             let detail = format!(
                 "target {} cannot process the request: {}",
                 target.name, failure.detail
             );
-            faults.push(Fault::new(ProblemKind::InvalidIdentifier, at, detail));
+            faults.push(Fault::new(ProblemKind::InvalidIdentifier, pointer, detail));
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Tests the validation of submissions.
 
-use super::identifiers::{EACH_MAX, VALUE_MAX};
+use super::identifiers::{MAX_VALUES_PER_IDENTIFIER, MAX_VALUE_BYTES};
 use super::*;
 use domicile_ledger::model::Identifiers;
 use proptest::prelude::*;
@@ -23,20 +23,20 @@ fn now() -> Timestamp {
     "2026-03-01T12:00:00Z".parse().unwrap()
 }
 
-fn of(body: Value) -> Result<Submission, Vec<Fault>> {
-    check(body, Sent::Alone, &workflow(), now(), Uuid::nil())
+fn validate_single(body: Value) -> Result<Submission, Vec<Fault>> {
+    validate_submission(body, SubmissionMode::Single, &workflow(), now(), Uuid::nil())
 }
 
 #[test]
-fn what_is_left_out_has_a_meaning() {
-    let filing = of(json!({"kind": "deletion", "identifiers": {"customerId": "1"}})).unwrap();
-    assert_eq!(filing.regimes, workflow().regimes);
-    assert_eq!(filing.channel, Channel::Api);
-    assert_eq!(filing.received_at, now());
-    assert!(!filing.needs_approval);
+fn applies_defaults_to_omitted_and_null_fields() {
+    let submission = validate_single(json!({"kind": "deletion", "identifiers": {"customerId": "1"}})).unwrap();
+    assert_eq!(submission.regimes, workflow().regimes);
+    assert_eq!(submission.channel, Channel::Api);
+    assert_eq!(submission.received_at, now());
+    assert!(!submission.needs_approval);
     let nulls = json!({"kind": "deletion", "identifiers": {"customerId": "1"}, "regimes": null,
         "channel": null, "receivedAt": null, "needsApproval": null});
-    assert_eq!(of(nulls).unwrap(), filing);
+    assert_eq!(validate_single(nulls).unwrap(), submission);
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn either_alternative_identifier_is_accepted() {
     .unwrap();
     let submit = |name: &str| {
         let body = json!({"kind": "deletion", "identifiers": {name: "1"}});
-        check(body, Sent::Alone, &workflow, now(), Uuid::nil())
+        validate_submission(body, SubmissionMode::Single, &workflow, now(), Uuid::nil())
     };
     assert!(submit("email").is_ok() && submit("customerId").is_ok());
     let fault = submit("phone").unwrap_err().remove(0);
@@ -60,75 +60,75 @@ fn either_alternative_identifier_is_accepted() {
 }
 
 #[test]
-fn what_a_person_wrote_has_bounds() {
-    let wrote = |text: &str| {
-        of(json!({"kind": "correction", "identifiers": {"customerId": "1"}, "message": text}))
+fn trims_message_and_enforces_its_limits() {
+    let with_message = |text: &str| {
+        validate_single(json!({"kind": "correction", "identifiers": {"customerId": "1"}, "message": text}))
     };
-    let kept = wrote(" I moved.\r\n\tTo 4 Main Street ").unwrap();
-    assert_eq!(kept.message.unwrap().0, "I moved.\r\n\tTo 4 Main Street");
-    assert_eq!(wrote("  ").unwrap().message, None);
-    assert!(wrote(&"é".repeat(MESSAGE_MAX)).is_ok());
-    for wrong in [&"é".repeat(MESSAGE_MAX + 1), "\u{1b}[31m"] {
-        assert_eq!(wrote(wrong).unwrap_err()[0].pointer, "/message");
+    let submission = with_message(" I moved.\r\n\tTo 4 Main Street ").unwrap();
+    assert_eq!(submission.message.unwrap().0, "I moved.\r\n\tTo 4 Main Street");
+    assert_eq!(with_message("  ").unwrap().message, None);
+    assert!(with_message(&"é".repeat(MAX_MESSAGE_CHARS)).is_ok());
+    for invalid in [&"é".repeat(MAX_MESSAGE_CHARS + 1), "\u{1b}[31m"] {
+        assert_eq!(with_message(invalid).unwrap_err()[0].pointer, "/message");
     }
 }
 
 #[test]
-fn all_that_is_wrong_is_said_at_once() {
-    let faults = of(json!({"identifiers": {"phone": "1"}, "channel": 3, "x": 1})).unwrap_err();
-    let found: Vec<_> = faults
+fn reports_all_faults_at_once() {
+    let faults = validate_single(json!({"identifiers": {"phone": "1"}, "channel": 3, "x": 1})).unwrap_err();
+    let actual: Vec<_> = faults
         .iter()
         .map(|f| (f.kind, f.pointer.as_str()))
         .collect();
-    let wanted = [
+    let expected = [
         (ProblemKind::MissingField, ""),
         (ProblemKind::UnknownIdentifier, "/identifiers"),
         (ProblemKind::WrongType, "/channel"),
         (ProblemKind::UnknownField, ""),
     ];
-    assert_eq!(found, wanted);
+    assert_eq!(actual, expected);
 }
 
 #[test]
-fn the_bounds_of_time() {
-    let at = |ago: i64| {
+fn enforces_received_at_range() {
+    let received_ago = |ago: i64| {
         let received = Timestamp::from_second(now().as_second() - ago).unwrap();
-        of(json!({"kind": "deletion", "identifiers": {"customerId": "1"}, "receivedAt": received}))
-            .map(|filing| filing.received_at)
+        validate_single(json!({"kind": "deletion", "identifiers": {"customerId": "1"}, "receivedAt": received}))
+            .map(|submission| submission.received_at)
     };
     let days = 86_400;
-    assert!(at(0).is_ok() && at(90 * days).is_ok());
+    assert!(received_ago(0).is_ok() && received_ago(90 * days).is_ok());
     // A client clock that is ahead must not move the deadline to a later day.
-    assert_eq!(at(-60).unwrap(), now());
-    assert!(at(-61).is_err() && at(90 * days + 1).is_err());
+    assert_eq!(received_ago(-60).unwrap(), now());
+    assert!(received_ago(-61).is_err() && received_ago(90 * days + 1).is_err());
 }
 
 #[test]
-fn the_same_regime_twice_is_one() {
+fn deduplicates_regimes() {
     let body = json!({"kind": "deletion", "identifiers": {"customerId": "1"},
         "regimes": ["eu-gdpr", "eu-gdpr"]});
-    assert_eq!(of(body).unwrap().regimes, [Regime::EuGdpr]);
+    assert_eq!(validate_single(body).unwrap().regimes, [Regime::EuGdpr]);
 }
 
-fn identified(customer: &Value) -> Result<Identifiers, Vec<Fault>> {
-    of(json!({"kind": "deletion", "identifiers": {"customerId": customer}})).map(|f| f.identifiers)
-}
-
-#[test]
-fn a_whole_number_is_its_digits_and_a_list_has_no_order() {
-    assert_eq!(identified(&json!(4711)), identified(&json!("4711")));
-    assert_eq!(identified(&json!(-1)).unwrap().values("customerId"), ["-1"]);
-    let all = identified(&json!(["b", 2, "a", "2", "a"])).unwrap();
-    assert_eq!(all.values("customerId"), ["2", "a", "b"]);
-    assert_eq!(Ok(all), identified(&json!(["a", "b", 2])));
-    assert_eq!(identified(&json!(["a", "a"])), identified(&json!("a")));
+fn parse_customer_id(customer: &Value) -> Result<Identifiers, Vec<Fault>> {
+    validate_single(json!({"kind": "deletion", "identifiers": {"customerId": customer}})).map(|f| f.identifiers)
 }
 
 #[test]
-fn what_is_no_value_is_refused_where_it_is_and_says_what_to_do() {
+fn normalizes_integers_and_list_order() {
+    assert_eq!(parse_customer_id(&json!(4711)), parse_customer_id(&json!("4711")));
+    assert_eq!(parse_customer_id(&json!(-1)).unwrap().values("customerId"), ["-1"]);
+    let parsed = parse_customer_id(&json!(["b", 2, "a", "2", "a"])).unwrap();
+    assert_eq!(parsed.values("customerId"), ["2", "a", "b"]);
+    assert_eq!(Ok(parsed), parse_customer_id(&json!(["a", "b", 2])));
+    assert_eq!(parse_customer_id(&json!(["a", "a"])), parse_customer_id(&json!("a")));
+}
+
+#[test]
+fn rejects_invalid_values_with_pointer_and_remedy() {
     let many = |n: usize| (0..n).map(|n| json!(format!("c-{n}"))).collect::<Value>();
-    assert!(identified(&many(EACH_MAX)).is_ok());
-    for (value, at, words) in [
+    assert!(parse_customer_id(&many(MAX_VALUES_PER_IDENTIFIER)).is_ok());
+    for (value, pointer_suffix, message) in [
         (json!(1.0), "", "send it as a string"),
         (json!(1e3), "", "send it as a string"),
         (json!(null), "", "is null: omit the identifier"),
@@ -139,37 +139,37 @@ fn what_is_no_value_is_refused_where_it_is_and_says_what_to_do() {
         (json!(["a", ["b"]]), "/1", "got an array"),
         (json!([null]), "/0", "is null: omit the identifier"),
         (
-            many(EACH_MAX + 1),
+            many(MAX_VALUES_PER_IDENTIFIER + 1),
             "",
             "submit a separate request for each data subject",
         ),
     ] {
-        let faults = identified(&value).unwrap_err();
+        let faults = parse_customer_id(&value).unwrap_err();
         let [fault] = faults.as_slice() else {
             panic!("{value}: {faults:?}");
         };
         assert_eq!(
             fault.pointer,
-            format!("/identifiers/customerId{at}"),
+            format!("/identifiers/customerId{pointer_suffix}"),
             "{value}"
         );
-        assert!(fault.detail.contains(words), "{value}: {fault:?}");
+        assert!(fault.detail.contains(message), "{value}: {fault:?}");
     }
 }
 
 #[test]
-fn a_request_has_no_more_values_than_one_person() {
+fn limits_total_number_of_identifier_values() {
     let mut workflow = workflow();
     workflow.identifiers = (0..5).map(|n| format!("i{n}")).collect();
     workflow.targets.clear();
-    let with = |each: usize| {
-        let values: Vec<usize> = (0..each).collect();
-        let all: BTreeMap<&String, _> = workflow.identifiers.iter().map(|i| (i, &values)).collect();
-        let body = json!({"kind": "deletion", "identifiers": all});
-        check(body, Sent::Alone, &workflow, now(), Uuid::nil())
+    let validate_with = |per_identifier: usize| {
+        let values: Vec<usize> = (0..per_identifier).collect();
+        let identifiers: BTreeMap<&String, _> = workflow.identifiers.iter().map(|i| (i, &values)).collect();
+        let body = json!({"kind": "deletion", "identifiers": identifiers});
+        validate_submission(body, SubmissionMode::Single, &workflow, now(), Uuid::nil())
     };
-    assert!(with(6).is_ok());
-    let faults = with(7).unwrap_err();
+    assert!(validate_with(6).is_ok());
+    let faults = validate_with(7).unwrap_err();
     assert!(
         faults[0]
             .detail
@@ -180,19 +180,19 @@ fn a_request_has_no_more_values_than_one_person() {
 
 /// A worker searches at most 100 combinations, so a request with more would fail forever.
 #[test]
-fn a_request_has_no_more_combinations_than_a_worker_looks_for() {
+fn rejects_more_combinations_than_a_worker_accepts() {
     let mut workflow = workflow();
     workflow.identifiers = ["a", "b", "c"].map(str::to_owned).to_vec();
     let keys = json!({"type": "Redis", "keys": ["{a}:{b}", "{a}:{b}:{c}"]});
     workflow.targets[0].system = serde_json::from_value(keys).unwrap();
-    let with = |a: usize| {
+    let validate_with = |a: usize| {
         let values = |n: usize| (0..n).collect::<Vec<_>>();
-        let all = json!({"a": values(a), "b": values(5), "c": values(5)});
-        let body = json!({"kind": "deletion", "identifiers": all});
-        check(body, Sent::Alone, &workflow, now(), Uuid::nil())
+        let identifiers = json!({"a": values(a), "b": values(5), "c": values(5)});
+        let body = json!({"kind": "deletion", "identifiers": identifiers});
+        validate_submission(body, SubmissionMode::Single, &workflow, now(), Uuid::nil())
     };
-    assert!(with(4).is_ok());
-    let faults = with(5).unwrap_err();
+    assert!(validate_with(4).is_ok());
+    let faults = validate_with(5).unwrap_err();
     assert_eq!(
         (faults.len(), faults[0].kind),
         (1, ProblemKind::InvalidIdentifier)
@@ -209,23 +209,23 @@ fn a_request_has_no_more_combinations_than_a_worker_looks_for() {
 }
 
 #[test]
-fn who_comes_on_a_list_is_reviewed_as_lists_are() {
-    let looked_at = |channel: &str, sent| {
+fn bulk_and_registry_requests_use_list_review_policy() {
+    let is_reviewed = |channel: &str, mode| {
         let body =
             json!({"kind": "deletion", "identifiers": {"customerId": 1}, "channel": channel});
-        check(body, sent, &workflow(), now(), Uuid::nil())
+        validate_submission(body, mode, &workflow(), now(), Uuid::nil())
             .unwrap()
             .review_if_no_match
     };
     for channel in ["api", "operator", "agent"] {
-        assert!(looked_at(channel, Sent::Alone), "{channel}");
-        assert!(!looked_at(channel, Sent::InBulk(0)), "{channel}");
+        assert!(is_reviewed(channel, SubmissionMode::Single), "{channel}");
+        assert!(!is_reviewed(channel, SubmissionMode::Bulk(0)), "{channel}");
     }
-    assert!(!looked_at("registry", Sent::Alone));
+    assert!(!is_reviewed("registry", SubmissionMode::Single));
 }
 
 /// Generates arbitrary JSON that sometimes uses valid field names.
-fn anything() -> impl Strategy<Value = Value> {
+fn arbitrary_json() -> impl Strategy<Value = Value> {
     let leaf = prop_oneof![
         Just(Value::Null),
         any::<bool>().prop_map(Value::from),
@@ -261,15 +261,15 @@ proptest! {
     /// Any body either yields a submission that the targets can execute, or is rejected with at
     /// least one fault.
     #[test]
-    fn a_filing_can_be_carried_out_or_is_refused(body in anything()) {
-        match of(body) {
+    fn arbitrary_body_is_executable_or_rejected(body in arbitrary_json()) {
+        match validate_single(body) {
             Err(faults) => prop_assert!(!faults.is_empty()),
-            Ok(filing) => {
-                prop_assert_eq!(filing.kind, PrivacyRequestKind::Deletion);
-                prop_assert!(!filing.regimes.is_empty());
+            Ok(submission) => {
+                prop_assert_eq!(submission.kind, PrivacyRequestKind::Deletion);
+                prop_assert!(!submission.regimes.is_empty());
                 for target in &workflow().targets {
                     for name in target.system.required() {
-                        prop_assert!(!filing.identifiers.values(&name)[0].trim().is_empty());
+                        prop_assert!(!submission.identifiers.values(&name)[0].trim().is_empty());
                     }
                 }
             }
@@ -278,31 +278,31 @@ proptest! {
 
     /// A value is either kept unchanged or rejected, and no fault quotes it.
     #[test]
-    fn values_are_kept_as_they_are(value in "\\PC{1,600}", other in "[qx]{12}") {
+    fn values_are_preserved_and_never_quoted_in_faults(value in "\\PC{1,600}", other in "[qx]{12}") {
         let body = json!({"kind": "deletion", "identifiers": {"customerId": value, "email": other}});
-        match of(body) {
-            Ok(filing) => {
-                prop_assert!(value.len() <= VALUE_MAX);
-                prop_assert_eq!(&filing.identifiers.values("customerId")[0], &value);
+        match validate_single(body) {
+            Ok(submission) => {
+                prop_assert!(value.len() <= MAX_VALUE_BYTES);
+                prop_assert_eq!(&submission.identifiers.values("customerId")[0], &value);
             }
-            Err(faults) => prop_assert!(value.len() > VALUE_MAX || value.trim().is_empty(), "{:?}", faults),
+            Err(faults) => prop_assert!(value.len() > MAX_VALUE_BYTES || value.trim().is_empty(), "{:?}", faults),
         }
-        let wrong = json!({"kind": other, "identifiers": {other.clone(): value}, "regimes": [other], "channel": other,
+        let invalid = json!({"kind": other, "identifiers": {other.clone(): value}, "regimes": [other], "channel": other,
             "receivedAt": other, "needsApproval": other, other.clone(): other});
-        let said = format!("{:?}", of(wrong).unwrap_err());
-        prop_assert!(!said.contains(&other), "{}", said);
+        let message = format!("{:?}", validate_single(invalid).unwrap_err());
+        prop_assert!(!message.contains(&other), "{}", message);
     }
 
     #[test]
-    fn control_characters_are_refused(before in "\\PC{0,10}", control in 0u32..32, after in "\\PC{0,10}") {
+    fn rejects_control_characters(before in "\\PC{0,10}", control in 0u32..32, after in "\\PC{0,10}") {
         let value = format!("{before}{}{after}", char::from_u32(control).unwrap());
         let body = json!({"kind": "deletion", "identifiers": {"customerId": value}});
-        prop_assert!(of(body).is_err());
+        prop_assert!(validate_single(body).is_err());
     }
 
     #[test]
-    fn a_key_is_printable_or_none(text in "\\PC{0,300}") {
-        let ok = !text.is_empty() && text.len() <= KEY_MAX && text.bytes().all(|b| (33..127).contains(&b));
-        prop_assert_eq!(key(&text).is_ok(), ok);
+    fn idempotency_key_must_be_printable_ascii(text in "\\PC{0,300}") {
+        let is_valid = !text.is_empty() && text.len() <= MAX_IDEMPOTENCY_KEY_LEN && text.bytes().all(|b| (33..127).contains(&b));
+        prop_assert_eq!(parse_idempotency_key(&text).is_ok(), is_valid);
     }
 }

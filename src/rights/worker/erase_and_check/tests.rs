@@ -7,38 +7,38 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
 use super::*;
-use crate::worker::clock::Moment;
+use crate::worker::clock::BootInstant;
 use crate::worker::metrics::Metrics;
 use domicile_connectors::{ExportWriter, Residue};
 use domicile_ledger::workflow_file::{System, Target};
 
 /// An in-memory target with injectable faults.
 #[derive(Default)]
-struct Fake {
-    there: Mutex<BTreeSet<String>>,
+struct FakeConnector {
+    present: Mutex<BTreeSet<String>>,
     /// How many times each subject's data reappears after an erasure.
-    refilled: Mutex<BTreeMap<String, u32>>,
+    reappearances: Mutex<BTreeMap<String, u32>>,
     /// Subjects that fail every call that includes them.
     poison: BTreeSet<String>,
     /// Subjects that fail individually, without affecting the rest of the call.
     locked: BTreeSet<String>,
     /// Subjects that lack a required identifier.
-    nameless: BTreeSet<String>,
-    hangs: bool,
-    hangs_later: bool,
-    tires: bool,
+    missing_identifier: BTreeSet<String>,
+    erase_hangs: bool,
+    probe_hangs: bool,
+    fails_after_first_erase: bool,
     /// The erasure succeeds, but its response is lost.
-    unheard: bool,
+    loses_response: bool,
     /// The erasure reports success without deleting anything.
-    lies: bool,
+    erase_is_noop: bool,
     /// The erasure returns one result too few.
-    short: bool,
+    drops_last_result: bool,
     /// Probes fail for lack of a privilege.
-    unread: bool,
+    probe_denied: bool,
     /// The server restarted after the settling subjects were erased.
     restarted: bool,
-    erased: Mutex<Vec<Vec<String>>>,
-    probed: Mutex<Vec<Vec<String>>>,
+    erase_calls: Mutex<Vec<Vec<String>>>,
+    probe_calls: Mutex<Vec<Vec<String>>>,
 }
 
 fn id<'a>(subject: &Subject<'a>) -> &'a str {
@@ -49,15 +49,15 @@ fn ids(subjects: &[Subject<'_>]) -> Vec<String> {
     subjects.iter().map(|s| id(s).to_owned()).collect()
 }
 
-impl Fake {
-    fn of(people: &[&str]) -> Self {
+impl FakeConnector {
+    fn with_subjects(subjects: &[&str]) -> Self {
         Self {
-            there: Mutex::new(people.iter().map(|p| (*p).to_owned()).collect()),
+            present: Mutex::new(subjects.iter().map(|p| (*p).to_owned()).collect()),
             ..Self::default()
         }
     }
 
-    fn trouble(&self, subjects: &[Subject<'_>]) -> Result<(), TargetError> {
+    fn check_poison(&self, subjects: &[Subject<'_>]) -> Result<(), TargetError> {
         if subjects.iter().any(|s| self.poison.contains(id(s))) {
             return Err(TargetError::new(FailureReason::Timeout, "too much"));
         }
@@ -65,48 +65,48 @@ impl Fake {
     }
 }
 
-impl Connector for Fake {
+impl Connector for FakeConnector {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
         async move {
-            if self.hangs {
+            if self.erase_hangs {
                 std::future::pending::<()>().await;
             }
-            self.erased.lock().unwrap().push(ids(subjects));
-            self.trouble(subjects)?;
-            if self.tires && self.erased.lock().unwrap().len() > 1 {
+            self.erase_calls.lock().unwrap().push(ids(subjects));
+            self.check_poison(subjects)?;
+            if self.fails_after_first_erase && self.erase_calls.lock().unwrap().len() > 1 {
                 return Err(TargetError::new(FailureReason::Timeout, "too much"));
             }
-            let mut answer: SubjectResults<Evidence> = subjects
+            let mut results: SubjectResults<Evidence> = subjects
                 .iter()
                 .map(|subject| {
                     if self.locked.contains(id(subject)) {
                         return Err(TargetError::new(FailureReason::Locked, "somebody has it"));
                     }
-                    if self.nameless.contains(id(subject)) {
+                    if self.missing_identifier.contains(id(subject)) {
                         return Err(TargetError::new(FailureReason::Identifier, "who?"));
                     }
-                    let mut refilled = self.refilled.lock().unwrap();
-                    match refilled.get_mut(id(subject)).filter(|n| **n > 0) {
+                    let mut reappearances = self.reappearances.lock().unwrap();
+                    match reappearances.get_mut(id(subject)).filter(|n| **n > 0) {
                         Some(n) => *n -= 1,
-                        None if self.lies => {}
+                        None if self.erase_is_noop => {}
                         None => {
-                            self.there.lock().unwrap().remove(id(subject));
+                            self.present.lock().unwrap().remove(id(subject));
                         }
                     }
                     Ok(Evidence::default())
                 })
                 .collect();
-            if self.short {
-                answer.pop();
+            if self.drops_last_result {
+                results.pop();
             }
-            if self.unheard {
-                let lost = TargetError::new(FailureReason::Unreachable, "the connection broke");
-                return Err(lost.mark_maybe_applied());
+            if self.loses_response {
+                let failure = TargetError::new(FailureReason::Unreachable, "the connection broke");
+                return Err(failure.mark_maybe_applied());
             }
-            Ok(answer)
+            Ok(results)
         }
         .boxed()
     }
@@ -118,19 +118,19 @@ impl Connector for Fake {
     ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
         async move {
             assert_eq!(subjects.len(), erased.len());
-            if self.hangs_later {
+            if self.probe_hangs {
                 std::future::pending::<()>().await;
             }
-            self.probed.lock().unwrap().push(ids(subjects));
-            if self.restarted && self.erased.lock().unwrap().is_empty() {
+            self.probe_calls.lock().unwrap().push(ids(subjects));
+            if self.restarted && self.erase_calls.lock().unwrap().is_empty() {
                 return Err(TargetError::new(FailureReason::Protocol, "another process"));
             }
-            if self.unread {
+            if self.probe_denied {
                 return Err(TargetError::new(FailureReason::Refused, "no privilege"));
             }
-            let there = self.there.lock().unwrap();
+            let present = self.present.lock().unwrap();
             let presence = |subject| {
-                Ok(if there.contains(id(subject)) {
+                Ok(if present.contains(id(subject)) {
                     Presence::Present
                 } else {
                     Presence::Absent {
@@ -157,29 +157,29 @@ impl Connector for Fake {
     }
 }
 
-fn person(id: &str) -> PersonStep {
-    PersonStep {
+fn step(id: &str) -> ErasureStep {
+    ErasureStep {
         request: Uuid::nil(),
         identifiers: Identifiers::from_iter([("id", id)]),
         settling: false,
-        before: Evidence::default(),
+        prior_evidence: Evidence::default(),
         failures: 0,
     }
 }
 
-fn settling(id: &str) -> PersonStep {
-    PersonStep {
+fn settling_step(id: &str) -> ErasureStep {
+    ErasureStep {
         settling: true,
-        ..person(id)
+        ..step(id)
     }
 }
 
-struct Run {
+struct BatchRun {
     outcome: BatchOutcome,
     resurrections: usize,
 }
 
-async fn run_under(lease: &Lease, fake: &Fake, people: &[PersonStep], worked: bool) -> Run {
+async fn run_with_lease(lease: &LocalLease, connector: &FakeConnector, steps: &[ErasureStep], was_healthy: bool) -> BatchRun {
     let metrics = Metrics::default();
     let target = Target {
         name: "t".to_owned(),
@@ -190,176 +190,176 @@ async fn run_under(lease: &Lease, fake: &Fake, people: &[PersonStep], worked: bo
         system: System::Redis { keys: Vec::new() },
     };
     let stop = CancellationToken::new();
-    let of_target = metrics.of(&target, "r");
-    let outcome = erase_and_check(fake, lease, &stop, people, worked, of_target).await;
-    let text = metrics.text();
+    let target_metrics = metrics.for_target(&target, "r");
+    let outcome = erase_and_verify(connector, lease, &stop, steps, was_healthy, target_metrics).await;
+    let text = metrics.render();
     let resurrections = text
         .lines()
         .find_map(|l| l.strip_prefix("rights_resurrections_total{sink=\"t\"} "))
         .map_or(0, |n| n.parse().unwrap());
-    Run {
+    BatchRun {
         outcome,
         resurrections,
     }
 }
 
-async fn run(fake: &Fake, people: &[PersonStep]) -> Run {
-    run_under(&Lease::new(Moment::now()), fake, people, true).await
+async fn run_batch(connector: &FakeConnector, steps: &[ErasureStep]) -> BatchRun {
+    run_with_lease(&LocalLease::new(BootInstant::now()), connector, steps, true).await
 }
 
-fn gone(seen: &ProbeResult) -> bool {
-    matches!(seen, ProbeResult::Gone { .. })
+fn is_absent(result: &ErasureResult) -> bool {
+    matches!(result, ErasureResult::Absent { .. })
 }
 
 /// Returns the reason of each step that failed individually.
-fn failed(run: &Run) -> Vec<Option<FailureReason>> {
-    let reason = |seen: &ProbeResult| match seen {
-        ProbeResult::Failed(why) => Some(why.reason),
+fn failure_reasons(run: &BatchRun) -> Vec<Option<FailureReason>> {
+    let reason = |result: &ErasureResult| match result {
+        ErasureResult::Failed(failure) => Some(failure.reason),
         _ => None,
     };
-    run.outcome.seen.iter().map(reason).collect()
+    run.outcome.results.iter().map(reason).collect()
 }
 
 #[tokio::test]
-async fn everybody_is_erased_and_read_back_in_one_call_each() {
-    let fake = Fake::of(&["a", "b", "c"]);
-    let run = run(&fake, &[person("a"), person("b"), person("c")]).await;
-    assert!(run.outcome.seen.iter().all(gone));
-    assert_eq!(run.outcome.finding, Some(TargetHealth::Works));
-    let all = vec![vec!["a".to_owned(), "b".to_owned(), "c".to_owned()]];
-    assert_eq!(*fake.erased.lock().unwrap(), all);
-    assert_eq!(*fake.probed.lock().unwrap(), all);
+async fn batch_needs_one_erase_call_and_one_probe_call() {
+    let connector = FakeConnector::with_subjects(&["a", "b", "c"]);
+    let run = run_batch(&connector, &[step("a"), step("b"), step("c")]).await;
+    assert!(run.outcome.results.iter().all(is_absent));
+    assert_eq!(run.outcome.health, Some(TargetHealth::Healthy));
+    let expected_calls = vec![vec!["a".to_owned(), "b".to_owned(), "c".to_owned()]];
+    assert_eq!(*connector.erase_calls.lock().unwrap(), expected_calls);
+    assert_eq!(*connector.probe_calls.lock().unwrap(), expected_calls);
 }
 
 #[tokio::test]
-async fn what_is_there_after_it_was_erased_is_erased_again() {
-    let fake = Fake::of(&["a", "b"]);
-    fake.refilled.lock().unwrap().insert("a".to_owned(), 1);
-    let run = run(&fake, &[person("a"), person("b")]).await;
-    assert!(run.outcome.seen.iter().all(gone));
+async fn erases_again_when_data_reappears() {
+    let connector = FakeConnector::with_subjects(&["a", "b"]);
+    connector.reappearances.lock().unwrap().insert("a".to_owned(), 1);
+    let run = run_batch(&connector, &[step("a"), step("b")]).await;
+    assert!(run.outcome.results.iter().all(is_absent));
     assert_eq!(run.resurrections, 1);
 }
 
 #[tokio::test]
-async fn what_comes_back_twice_is_a_failure_of_that_person_alone() {
-    let fake = Fake::of(&["a", "b"]);
-    fake.refilled.lock().unwrap().insert("a".to_owned(), 2);
-    let run = run(&fake, &[person("a"), person("b")]).await;
-    assert_eq!(failed(&run), [Some(FailureReason::StillThere), None]);
-    assert!(gone(&run.outcome.seen[1]));
-    assert_eq!(run.outcome.finding, Some(TargetHealth::Works));
+async fn data_that_reappears_twice_fails_only_that_step() {
+    let connector = FakeConnector::with_subjects(&["a", "b"]);
+    connector.reappearances.lock().unwrap().insert("a".to_owned(), 2);
+    let run = run_batch(&connector, &[step("a"), step("b")]).await;
+    assert_eq!(failure_reasons(&run), [Some(FailureReason::StillThere), None]);
+    assert!(is_absent(&run.outcome.results[1]));
+    assert_eq!(run.outcome.health, Some(TargetHealth::Healthy));
     assert_eq!(run.resurrections, 2);
 }
 
 #[tokio::test]
-async fn a_connector_that_says_yes_and_does_nothing_ends_no_step() {
-    let mut fake = Fake::of(&["a"]);
-    fake.lies = true;
-    let run = run(&fake, &[person("a")]).await;
-    assert_eq!(failed(&run), [Some(FailureReason::StillThere)]);
-    assert_ne!(run.outcome.finding, Some(TargetHealth::Works));
+async fn noop_erasure_does_not_complete_step() {
+    let mut connector = FakeConnector::with_subjects(&["a"]);
+    connector.erase_is_noop = true;
+    let run = run_batch(&connector, &[step("a")]).await;
+    assert_eq!(failure_reasons(&run), [Some(FailureReason::StillThere)]);
+    assert_ne!(run.outcome.health, Some(TargetHealth::Healthy));
 }
 
 #[tokio::test]
-async fn who_settles_is_read_only_and_erased_again_only_if_there() {
-    let fake = Fake::of(&["b"]);
-    let run = run(&fake, &[settling("a"), settling("b")]).await;
+async fn settling_step_is_erased_again_only_if_data_reappeared() {
+    let connector = FakeConnector::with_subjects(&["b"]);
+    let run = run_batch(&connector, &[settling_step("a"), settling_step("b")]).await;
     let [
-        ProbeResult::Gone { erased: none, .. },
-        ProbeResult::Gone { erased: some, .. },
-    ] = &run.outcome.seen[..]
+        ErasureResult::Absent { erased: none, .. },
+        ErasureResult::Absent { erased: some, .. },
+    ] = &run.outcome.results[..]
     else {
-        panic!("{:?}", run.outcome.seen);
+        panic!("{:?}", run.outcome.results);
     };
     assert!(none.is_none() && some.is_some());
     assert_eq!(run.resurrections, 1);
-    assert_eq!(*fake.erased.lock().unwrap(), [["b".to_owned()]]);
+    assert_eq!(*connector.erase_calls.lock().unwrap(), [["b".to_owned()]]);
 }
 
 /// The next erasure finds nothing, so this evidence is the only record of what was erased.
 #[tokio::test]
-async fn what_was_erased_and_could_not_be_read_back_is_remembered() {
-    let mut fake = Fake::of(&["a", "b"]);
-    fake.unread = true;
-    let run_of = run(&fake, &[person("a")]).await;
-    let unread = TargetError::new(FailureReason::Refused, "no privilege");
-    assert_eq!(run_of.outcome.seen, [ProbeResult::Failed(unread)]);
-    assert_eq!(run_of.outcome.unproven, [vec![Evidence::default()]]);
-    fake.unread = false;
-    let run_of = run(&fake, &[person("a"), person("b")]).await;
-    assert!(run_of.outcome.seen.iter().all(gone));
-    assert_eq!(run_of.outcome.unproven, [vec![], vec![]]);
+async fn keeps_erasure_evidence_when_probe_fails() {
+    let mut connector = FakeConnector::with_subjects(&["a", "b"]);
+    connector.probe_denied = true;
+    let run = run_batch(&connector, &[step("a")]).await;
+    let denied = TargetError::new(FailureReason::Refused, "no privilege");
+    assert_eq!(run.outcome.results, [ErasureResult::Failed(denied)]);
+    assert_eq!(run.outcome.unverified, [vec![Evidence::default()]]);
+    connector.probe_denied = false;
+    let run = run_batch(&connector, &[step("a"), step("b")]).await;
+    assert!(run.outcome.results.iter().all(is_absent));
+    assert_eq!(run.outcome.unverified, [vec![], vec![]]);
 }
 
 /// A restarted server cannot verify an erasure from before the restart, so repeating only the probe
 /// would fail forever.
 #[tokio::test]
-async fn who_settles_is_erased_again_from_a_server_that_was_started_again() {
-    let mut fake = Fake::of(&["b"]);
-    fake.restarted = true;
-    let run = run(&fake, &[settling("a"), settling("b")]).await;
-    for seen in &run.outcome.seen {
+async fn settling_step_is_erased_again_after_server_restart() {
+    let mut connector = FakeConnector::with_subjects(&["b"]);
+    connector.restarted = true;
+    let run = run_batch(&connector, &[settling_step("a"), settling_step("b")]).await;
+    for result in &run.outcome.results {
         assert!(
             matches!(
-                seen,
-                ProbeResult::Gone {
+                result,
+                ErasureResult::Absent {
                     erased: Some(_),
                     ..
                 }
             ),
             "{:?}",
-            run.outcome.seen
+            run.outcome.results
         );
     }
     assert_eq!(run.resurrections, 0);
     let both = ["a".to_owned(), "b".to_owned()];
-    assert_eq!(*fake.erased.lock().unwrap(), [both]);
+    assert_eq!(*connector.erase_calls.lock().unwrap(), [both]);
 }
 
 #[tokio::test]
-async fn a_poison_holds_up_nobody() {
+async fn poison_subject_does_not_block_others() {
     let names: Vec<String> = (0..50).map(|n| n.to_string()).collect();
-    let mut fake = Fake::of(&names.iter().map(String::as_str).collect::<Vec<_>>());
-    fake.poison.insert("17".to_owned());
-    fake.locked.insert("18".to_owned());
-    let people: Vec<PersonStep> = names.iter().map(|n| person(n)).collect();
-    let run = run(&fake, &people).await;
-    for (name, seen) in names.iter().zip(&run.outcome.seen) {
+    let mut connector = FakeConnector::with_subjects(&names.iter().map(String::as_str).collect::<Vec<_>>());
+    connector.poison.insert("17".to_owned());
+    connector.locked.insert("18".to_owned());
+    let steps: Vec<ErasureStep> = names.iter().map(|n| step(n)).collect();
+    let run = run_batch(&connector, &steps).await;
+    for (name, result) in names.iter().zip(&run.outcome.results) {
         match name.as_str() {
             // The result carries the connector's own error message.
             "17" => assert_eq!(
-                *seen,
-                ProbeResult::Failed(TargetError::new(FailureReason::Timeout, "too much"))
+                *result,
+                ErasureResult::Failed(TargetError::new(FailureReason::Timeout, "too much"))
             ),
             "18" => assert_eq!(
-                *seen,
-                ProbeResult::Failed(TargetError::new(FailureReason::Locked, "somebody has it"))
+                *result,
+                ErasureResult::Failed(TargetError::new(FailureReason::Locked, "somebody has it"))
             ),
-            _ => assert!(gone(seen), "{name}: {seen:?}"),
+            _ => assert!(is_absent(result), "{name}: {result:?}"),
         }
     }
-    assert_eq!(run.outcome.finding, Some(TargetHealth::Works));
+    assert_eq!(run.outcome.health, Some(TargetHealth::Healthy));
     assert!(run.outcome.any_failed);
 }
 
 /// A connector reports a locked table as a failure of every subject. That must count as a target
 /// failure, so that the steps' failure counts do not grow forever.
 #[tokio::test]
-async fn where_each_fails_by_itself_the_target_does() {
-    let mut fake = Fake::of(&["a", "b", "c"]);
-    fake.locked = ["a", "b"].map(str::to_owned).into();
-    fake.nameless = ["c".to_owned()].into();
-    let people = ["a", "b", "c"].map(person);
+async fn target_is_unhealthy_when_every_subject_fails() {
+    let mut connector = FakeConnector::with_subjects(&["a", "b", "c"]);
+    connector.locked = ["a", "b"].map(str::to_owned).into();
+    connector.missing_identifier = ["c".to_owned()].into();
+    let steps = ["a", "b", "c"].map(step);
     let locked = || TargetError::new(FailureReason::Locked, "somebody has it");
-    for (worked, expected) in [
-        (true, ProbeResult::Failed(locked())),
-        (false, ProbeResult::Tried(locked())),
+    for (was_healthy, expected) in [
+        (true, ErasureResult::Failed(locked())),
+        (false, ErasureResult::TargetFailed(locked())),
     ] {
-        let run = run_under(&Lease::new(Moment::now()), &fake, &people, worked).await;
-        assert_eq!(run.outcome.finding, Some(TargetHealth::Fails));
-        assert_eq!(run.outcome.seen[..2], [expected.clone(), expected]);
+        let run = run_with_lease(&LocalLease::new(BootInstant::now()), &connector, &steps, was_healthy).await;
+        assert_eq!(run.outcome.health, Some(TargetHealth::Unhealthy));
+        assert_eq!(run.outcome.results[..2], [expected.clone(), expected]);
         assert_eq!(
-            failed(&run)[2],
+            failure_reasons(&run)[2],
             Some(FailureReason::Identifier),
             "a missing identifier is the request's fault"
         );
@@ -367,123 +367,123 @@ async fn where_each_fails_by_itself_the_target_does() {
 }
 
 #[tokio::test]
-async fn a_request_without_an_identifier_says_nothing_of_the_target() {
-    let mut fake = Fake::of(&["a"]);
-    fake.nameless = ["a".to_owned()].into();
-    let run = run(&fake, &[person("a")]).await;
-    assert_eq!(failed(&run), [Some(FailureReason::Identifier)]);
-    assert_eq!(run.outcome.finding, Some(TargetHealth::Unknown));
+async fn missing_identifier_leaves_target_health_unknown() {
+    let mut connector = FakeConnector::with_subjects(&["a"]);
+    connector.missing_identifier = ["a".to_owned()].into();
+    let run = run_batch(&connector, &[step("a")]).await;
+    assert_eq!(failure_reasons(&run), [Some(FailureReason::Identifier)]);
+    assert_eq!(run.outcome.health, Some(TargetHealth::Unknown));
 }
 
 #[tokio::test]
-async fn who_failed_before_is_called_apart() {
-    let fake = Fake::of(&["a", "b", "c"]);
-    let mut suspect = person("b");
+async fn previously_failed_steps_run_in_separate_call() {
+    let connector = FakeConnector::with_subjects(&["a", "b", "c"]);
+    let mut suspect = step("b");
     suspect.failures = 1;
-    run(&fake, &[person("a"), suspect, person("c")]).await;
+    run_batch(&connector, &[step("a"), suspect, step("c")]).await;
     assert_eq!(
-        *fake.erased.lock().unwrap(),
+        *connector.erase_calls.lock().unwrap(),
         [vec!["a".to_owned(), "c".to_owned()], vec!["b".to_owned()]]
     );
 }
 
 #[tokio::test]
-async fn fewer_answers_than_people_are_no_answer() {
-    let mut fake = Fake::of(&["a", "b"]);
-    fake.short = true;
-    let run = run(&fake, &[person("a"), person("b")]).await;
+async fn incomplete_response_fails_whole_call() {
+    let mut connector = FakeConnector::with_subjects(&["a", "b"]);
+    connector.drops_last_result = true;
+    let run = run_batch(&connector, &[step("a"), step("b")]).await;
     assert_eq!(
-        run.outcome.seen,
-        [ProbeResult::Untouched, ProbeResult::Untouched]
+        run.outcome.results,
+        [ErasureResult::NotAttempted, ErasureResult::NotAttempted]
     );
-    assert_eq!(run.outcome.finding, Some(TargetHealth::Fails));
+    assert_eq!(run.outcome.health, Some(TargetHealth::Unhealthy));
     let reason = run.outcome.failure.map(|f| f.reason);
     assert_eq!(reason, Some(FailureReason::Protocol));
 }
 
 #[tokio::test]
-async fn nothing_is_called_under_a_lease_that_is_over() {
-    let fake = Fake::of(&["a"]);
-    let long_ago = Moment(Moment::now().0.saturating_sub(60_000));
-    let run = run_under(&Lease::new(long_ago), &fake, &[person("a")], true).await;
-    assert!(run.outcome.lost);
-    assert_eq!(run.outcome.finding, None);
-    assert!(fake.erased.lock().unwrap().is_empty());
-    assert_eq!(run.outcome.seen, [ProbeResult::Untouched]);
-    assert_eq!(run.outcome.unproven, [vec![]], "no erasure was started");
+async fn makes_no_call_under_expired_lease() {
+    let connector = FakeConnector::with_subjects(&["a"]);
+    let long_ago = BootInstant(BootInstant::now().0.saturating_sub(60_000));
+    let run = run_with_lease(&LocalLease::new(long_ago), &connector, &[step("a")], true).await;
+    assert!(run.outcome.lease_lost);
+    assert_eq!(run.outcome.health, None);
+    assert!(connector.erase_calls.lock().unwrap().is_empty());
+    assert_eq!(run.outcome.results, [ErasureResult::NotAttempted]);
+    assert_eq!(run.outcome.unverified, [vec![]], "no erasure was started");
 }
 
 /// Without the placeholder, the next erasure would find nothing and report that there never was any
 /// data.
 #[tokio::test]
-async fn an_answer_that_was_lost_is_remembered_and_a_refusal_isnt_one() {
-    let mut fake = Fake::of(&["a", "b"]);
-    fake.unheard = true;
-    let lost = run(&fake, &[person("a"), person("b")]).await;
+async fn records_lost_response_but_not_definite_failure() {
+    let mut connector = FakeConnector::with_subjects(&["a", "b"]);
+    connector.loses_response = true;
+    let lost = run_batch(&connector, &[step("a"), step("b")]).await;
     assert_eq!(
-        lost.outcome.seen,
-        [ProbeResult::Untouched, ProbeResult::Untouched]
+        lost.outcome.results,
+        [ErasureResult::NotAttempted, ErasureResult::NotAttempted]
     );
-    assert_eq!(lost.outcome.unproven, [[unanswered()], [unanswered()]]);
+    assert_eq!(lost.outcome.unverified, [[lost_response_evidence()], [lost_response_evidence()]]);
 
-    let mut fake = Fake::of(&["a"]);
-    fake.poison.insert("a".to_owned());
-    let refused = run(&fake, &[person("a")]).await;
-    assert_eq!(refused.outcome.unproven, [vec![]]);
+    let mut connector = FakeConnector::with_subjects(&["a"]);
+    connector.poison.insert("a".to_owned());
+    let refused = run_batch(&connector, &[step("a")]).await;
+    assert_eq!(refused.outcome.unverified, [vec![]]);
 }
 
 #[tokio::test]
-async fn a_target_that_hangs_is_left_when_the_lease_ends() {
-    let mut fake = Fake::of(&["a"]);
-    fake.hangs = true;
-    let lease = Lease::new(Moment::now());
-    lease.renewed(Moment::now());
-    let people = [person("a")];
-    let (run, ()) = tokio::join!(run_under(&lease, &fake, &people, true), async {
+async fn abandons_hung_call_when_lease_ends() {
+    let mut connector = FakeConnector::with_subjects(&["a"]);
+    connector.erase_hangs = true;
+    let lease = LocalLease::new(BootInstant::now());
+    lease.extend(BootInstant::now());
+    let steps = [step("a")];
+    let (run, ()) = tokio::join!(run_with_lease(&lease, &connector, &steps, true), async {
         tokio::task::yield_now().await;
-        lease.give_up();
+        lease.abandon();
     });
-    assert!(run.outcome.lost);
-    assert_eq!(run.outcome.seen, [ProbeResult::Untouched]);
-    assert_eq!(run.outcome.unproven, [[unanswered()]]);
+    assert!(run.outcome.lease_lost);
+    assert_eq!(run.outcome.results, [ErasureResult::NotAttempted]);
+    assert_eq!(run.outcome.unverified, [[lost_response_evidence()]]);
 }
 
 #[tokio::test]
-async fn what_an_erasure_said_outlives_whatever_ends_the_batch() {
-    let mut fake = Fake::of(&["a"]);
-    fake.hangs_later = true;
-    let lease = Lease::new(Moment::now());
-    lease.renewed(Moment::now());
-    let people = [person("a")];
-    let (run, ()) = tokio::join!(run_under(&lease, &fake, &people, true), async {
-        while fake.erased.lock().unwrap().is_empty() {
+async fn erasure_evidence_survives_aborted_batch() {
+    let mut connector = FakeConnector::with_subjects(&["a"]);
+    connector.probe_hangs = true;
+    let lease = LocalLease::new(BootInstant::now());
+    lease.extend(BootInstant::now());
+    let steps = [step("a")];
+    let (run, ()) = tokio::join!(run_with_lease(&lease, &connector, &steps, true), async {
+        while connector.erase_calls.lock().unwrap().is_empty() {
             tokio::task::yield_now().await;
         }
-        lease.give_up();
+        lease.abandon();
     });
-    assert!(run.outcome.lost);
-    assert_eq!(run.outcome.unproven, [[Evidence::default()]]);
+    assert!(run.outcome.lease_lost);
+    assert_eq!(run.outcome.unverified, [[Evidence::default()]]);
 
     // The data of "b" reappears, and its second erasure fails. The evidence for "a" must be kept
     // too.
-    let mut fake = Fake::of(&["a", "b"]);
-    fake.refilled.lock().unwrap().insert("b".to_owned(), 1);
-    fake.tires = true;
-    let people = [person("a"), person("b")];
-    let run = run_under(&Lease::new(Moment::now()), &fake, &people, true).await;
+    let mut connector = FakeConnector::with_subjects(&["a", "b"]);
+    connector.reappearances.lock().unwrap().insert("b".to_owned(), 1);
+    connector.fails_after_first_erase = true;
+    let steps = [step("a"), step("b")];
+    let run = run_with_lease(&LocalLease::new(BootInstant::now()), &connector, &steps, true).await;
     let once = [Evidence::default()];
-    assert_eq!(run.outcome.unproven, [once.clone(), once]);
+    assert_eq!(run.outcome.unverified, [once.clone(), once]);
 }
 
 #[tokio::test]
-async fn one_that_fails_alone_counts_only_while_the_target_works() {
-    let mut fake = Fake::of(&["a"]);
-    fake.poison.insert("a".to_owned());
-    let lease = Lease::new(Moment::now());
-    let run = run_under(&lease, &fake, &[person("a")], false).await;
+async fn lone_failure_counts_only_if_target_was_healthy() {
+    let mut connector = FakeConnector::with_subjects(&["a"]);
+    connector.poison.insert("a".to_owned());
+    let lease = LocalLease::new(BootInstant::now());
+    let run = run_with_lease(&lease, &connector, &[step("a")], false).await;
     let slow = TargetError::new(FailureReason::Timeout, "too much");
-    assert_eq!(run.outcome.seen, [ProbeResult::Tried(slow.clone())]);
-    let run = run_under(&lease, &fake, &[person("a")], true).await;
-    assert_eq!(run.outcome.seen, [ProbeResult::Failed(slow)]);
-    assert_eq!(run.outcome.finding, Some(TargetHealth::Fails));
+    assert_eq!(run.outcome.results, [ErasureResult::TargetFailed(slow.clone())]);
+    let run = run_with_lease(&lease, &connector, &[step("a")], true).await;
+    assert_eq!(run.outcome.results, [ErasureResult::Failed(slow)]);
+    assert_eq!(run.outcome.health, Some(TargetHealth::Unhealthy));
 }

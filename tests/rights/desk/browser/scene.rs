@@ -10,7 +10,7 @@ use domicile::desk::state::Desk;
 use domicile::ledger::model::{Submission, Identifiers, PrivacyRequestKind, SubjectMessage, FinalOutcome};
 use domicile::ledger::workflow_file::Target;
 use domicile::ledger::{RequestAction, AttemptResult};
-use domicile::rights::pieces::{self, Tag};
+use domicile::rights::pieces::{self, FrameTag};
 use domicile::rules::deadlines::clocks;
 use jiff::{Timestamp, ToSpan as _};
 use serde_json::json;
@@ -126,8 +126,8 @@ impl Day {
         }
         let copy = file(ledger, PrivacyRequestKind::Access, 20, false).await;
         let mut data = Vec::new();
-        pieces::write(&mut data, Tag::Collection, b"public.customer");
-        pieces::write(&mut data, Tag::Record, b"{\"id\": 4711}");
+        pieces::write_frame(&mut data, FrameTag::Collection, b"public.customer");
+        pieces::write_frame(&mut data, FrameTag::Record, b"{\"id\": 4711}");
         for system in &targets {
             ledger.export(system, &[&data], true).await;
         }

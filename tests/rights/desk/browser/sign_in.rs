@@ -11,7 +11,7 @@ use domicile::desk::front::{Names, guarded};
 use domicile::desk::pages;
 use domicile::desk::sign_in::{SignIn, SignInConfig};
 use domicile::ledger::model::{Submission, RequestState};
-use domicile::rights::gateway::auth::questions::Subject;
+use domicile::rights::gateway::auth::questions::ReviewScope;
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -36,7 +36,7 @@ async fn forms_survive_re_authentication() {
         let origin = format!("http://{host}");
         let sign_in = SignIn::new(SignInConfig {
             client: Arc::new(ApiServer::default()).client(),
-            subject: Subject { namespace: "records".into(), workflow: "consumers".into(), audiences: vec!["domicile".into()] },
+            subject: ReviewScope { namespace: "records".into(), workflow: "consumers".into(), audiences: vec!["domicile".into()] },
             desk: serde_json::from_value(json!({"url": origin, "signIn": provider.settings()})).unwrap(),
             secrets: dir.path().join("desk"),
             cookie_keys: ledger.keys.path().to_owned(),
