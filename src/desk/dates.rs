@@ -13,128 +13,128 @@ use serde::de::value::{Error, StrDeserializer};
 
 /// How close a deadline is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Nearness {
-    Late,
+pub enum Urgency {
+    Overdue,
     /// At most seven days remain.
     Soon,
     /// More than seven days remain.
-    Far,
+    Later,
 }
 
-impl Nearness {
+impl Urgency {
     #[must_use]
-    pub fn class(self) -> &'static str {
+    pub fn css_class(self) -> &'static str {
         match self {
-            Self::Late => "late",
+            Self::Overdue => "late",
             Self::Soon => "soon",
-            Self::Far => "far",
+            Self::Later => "far",
         }
     }
 }
 
 /// A deadline, formatted for display.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Due {
+pub struct DueDate {
     /// The last day, such as `14 Jan 2027`. Includes the time if the deadline is not the end of a
     /// day under the governing law.
     pub day: String,
     /// The jurisdiction in whose time zone the day ends, such as `California`.
-    pub place: Option<&'static str>,
+    pub jurisdiction: Option<&'static str>,
     /// The remaining time, such as `22 days left`.
-    pub left: String,
-    pub nearness: Nearness,
+    pub remaining: String,
+    pub urgency: Urgency,
     /// The exact deadline.
     pub at: Timestamp,
 }
 
 /// The properties of a request that determine its deadlines.
 #[derive(Clone, Copy, Debug)]
-pub struct Claim<'a> {
+pub struct DeadlineContext<'a> {
     pub kind: PrivacyRequestKind,
     /// The IDs of the applicable laws.
     pub regimes: &'a [String],
-    pub received: Timestamp,
+    pub received_at: Timestamp,
     pub extended: bool,
 }
 
-impl Claim<'_> {
+impl DeadlineContext<'_> {
     /// Returns the request's laws that this release knows.
     fn known_regimes(&self) -> Vec<Regime> {
-        let known = self.regimes.iter().filter_map(|id| {
+        let regimes = self.regimes.iter().filter_map(|id| {
             // Skip laws that a newer release added.
             Regime::deserialize(StrDeserializer::<Error>::new(id)).ok()
         });
-        known.collect()
+        regimes.collect()
     }
 
-    fn clocks(&self) -> Option<RequestDeadlines> {
-        compute_deadlines(&self.known_regimes(), self.kind, self.received).ok()
+    fn deadlines(&self) -> Option<RequestDeadlines> {
+        compute_deadlines(&self.known_regimes(), self.kind, self.received_at).ok()
     }
 
     /// Returns the law that sets `deadline`, or `None` if `deadline` is not the end of a day under
     /// that law.
-    fn law(&self, deadline: Timestamp) -> Option<&'static RegimeRules> {
-        let clocks = self.clocks()?;
-        let governing = match clocks.extension {
+    fn governing_law(&self, deadline: Timestamp) -> Option<&'static RegimeRules> {
+        let deadlines = self.deadlines()?;
+        let governing = match deadlines.extension {
             Some(extension) if self.extended => extension.governing,
-            _ => clocks.governing,
+            _ => deadlines.governing,
         };
         // The request may have been submitted under another release, whose rules chose a different
         // governing law.
-        Some(rules(governing)).filter(|law| ends_a_day(deadline, law.zones.ends_in))
+        Some(rules(governing)).filter(|law| is_end_of_day(deadline, law.zones.ends_in))
     }
 
     /// Returns the date of `at` in the time zone of the law that sets `deadline`, or in UTC if that
     /// law is unknown.
     #[must_use]
-    pub fn day_of(&self, at: Timestamp, deadline: Timestamp) -> Date {
-        let law = self.law(deadline);
-        let zone = law.and_then(|law| zone(law.zones.ends_in));
-        day_in(at, &zone.unwrap_or(TimeZone::UTC))
+    pub fn local_date(&self, at: Timestamp, deadline: Timestamp) -> Date {
+        let law = self.governing_law(deadline);
+        let zone = law.and_then(|law| time_zone(law.zones.ends_in));
+        date_in(at, &zone.unwrap_or(TimeZone::UTC))
     }
 
     /// Returns the date of receipt under the request's law. If only a date was entered, this is
     /// that date.
     #[must_use]
-    pub fn received_on(&self) -> Date {
-        receipt_date(self.regimes, self.kind, self.received)
+    pub fn receipt_date(&self) -> Date {
+        receipt_date(self.regimes, self.kind, self.received_at)
     }
 
     /// Whether only the day of receipt was entered. Such a request is stored as received in that day's last second under one of its laws.
     #[must_use]
     pub fn is_received_by_day(&self) -> bool {
         let mut laws = self.known_regimes().into_iter().map(rules);
-        laws.any(|law| ends_a_day(self.received, law.zones.received_in))
+        laws.any(|law| is_end_of_day(self.received_at, law.zones.received_in))
     }
 
     #[must_use]
-    pub fn due(&self, deadline: Timestamp, now: Timestamp) -> Due {
-        Due::new(self.law(deadline), deadline, now)
+    pub fn due_date(&self, deadline: Timestamp, now: Timestamp) -> DueDate {
+        DueDate::new(self.governing_law(deadline), deadline, now)
     }
 
     /// Formats the acknowledgment deadline. Its governing law can differ from that of the response
     /// deadline.
     #[must_use]
-    pub fn acknowledgment_due(&self, deadline: Timestamp, now: Timestamp) -> Due {
+    pub fn acknowledgment_due_date(&self, deadline: Timestamp, now: Timestamp) -> DueDate {
         let law = self
-            .clocks()
+            .deadlines()
             .and_then(|c| c.acknowledge_governing)
             .map(rules);
-        let law = law.filter(|law| ends_a_day(deadline, law.zones.ends_in));
-        Due::new(law.or_else(|| self.law(deadline)), deadline, now)
+        let law = law.filter(|law| is_end_of_day(deadline, law.zones.ends_in));
+        DueDate::new(law.or_else(|| self.governing_law(deadline)), deadline, now)
     }
 }
 
-impl Due {
+impl DueDate {
     fn new(law: Option<&'static RegimeRules>, deadline: Timestamp, now: Timestamp) -> Self {
-        let zone = law.and_then(|law| zone(law.zones.ends_in));
+        let zone = law.and_then(|law| time_zone(law.zones.ends_in));
         let zone = zone.unwrap_or(TimeZone::UTC);
-        let (last, today) = (day_in(deadline, &zone), day_in(now, &zone));
-        let days = today.until((Unit::Day, last)).map_or(0, |s| s.get_days());
-        let late = now > deadline;
-        let left = match days {
+        let (last_day, today) = (date_in(deadline, &zone), date_in(now, &zone));
+        let days = today.until((Unit::Day, last_day)).map_or(0, |s| s.get_days());
+        let is_overdue = now > deadline;
+        let remaining = match days {
             // Overdue by a few hours, on the same day.
-            0 if late => "Overdue since today".to_owned(),
+            0 if is_overdue => "Overdue since today".to_owned(),
             -1 => "1 day overdue".to_owned(),
             ..=-2 => format!("{} days overdue", -days),
             0 => "Due today".to_owned(),
@@ -143,39 +143,39 @@ impl Due {
         };
         Self {
             day: match law {
-                Some(_) => full_day(last),
-                None => moment(deadline),
+                Some(_) => format_date(last_day),
+                None => format_timestamp(deadline),
             },
-            place: law.map(place),
-            left,
-            nearness: match days {
-                _ if late => Nearness::Late,
-                ..=7 => Nearness::Soon,
-                _ => Nearness::Far,
+            jurisdiction: law.map(jurisdiction_name),
+            remaining,
+            urgency: match days {
+                _ if is_overdue => Urgency::Overdue,
+                ..=7 => Urgency::Soon,
+                _ => Urgency::Later,
             },
             at: deadline,
         }
     }
 }
 
-fn ends_a_day(at: Timestamp, zone_name: &str) -> bool {
-    let Some(zone) = zone(zone_name) else {
+fn is_end_of_day(at: Timestamp, zone_name: &str) -> bool {
+    let Some(zone) = time_zone(zone_name) else {
         return false;
     };
     let next = at.checked_add(1.second());
-    next.is_ok_and(|next| day_in(next, &zone) > day_in(at, &zone))
+    next.is_ok_and(|next| date_in(next, &zone) > date_in(at, &zone))
 }
 
-fn zone(name: &str) -> Option<TimeZone> {
+fn time_zone(name: &str) -> Option<TimeZone> {
     TimeZoneDatabase::bundled().get(name).ok()
 }
 
-fn day_in(at: Timestamp, zone: &TimeZone) -> Date {
+fn date_in(at: Timestamp, zone: &TimeZone) -> Date {
     zone.to_datetime(at).date()
 }
 
 /// Returns the jurisdiction's name in the form that follows "in".
-fn place(law: &RegimeRules) -> &'static str {
+fn jurisdiction_name(law: &RegimeRules) -> &'static str {
     match law.regime {
         Regime::EuGdpr => "the EU",
         Regime::UkGdpr => "the UK",
@@ -186,13 +186,13 @@ fn place(law: &RegimeRules) -> &'static str {
 
 /// Formats a date such as `2 Dec 2026`. All pages use this format.
 #[must_use]
-pub fn full_day(day: Date) -> String {
+pub fn format_date(day: Date) -> String {
     day.strftime("%-d %b %Y").to_string()
 }
 
 /// Formats a timestamp in UTC. If JavaScript is enabled, the browser converts it to local time.
 #[must_use]
-pub fn moment(at: Timestamp) -> String {
+pub fn format_timestamp(at: Timestamp) -> String {
     at.strftime("%-d %b %Y, %H:%M UTC").to_string()
 }
 
@@ -204,44 +204,44 @@ mod tests {
         text.parse().unwrap()
     }
 
-    fn claim(regimes: &[String]) -> Claim<'_> {
-        Claim {
+    fn context(regimes: &[String]) -> DeadlineContext<'_> {
+        DeadlineContext {
             kind: PrivacyRequestKind::Deletion,
             regimes,
-            received: at("2026-11-09T20:00:00Z"),
+            received_at: at("2026-11-09T20:00:00Z"),
             extended: false,
         }
     }
 
     #[test]
-    fn a_date_is_that_of_the_law_and_says_where() {
+    fn due_date_uses_time_zone_of_governing_law() {
         let regimes = ["us-ca-ccpa".to_owned(), "us-va".to_owned()];
-        let received = claim(&regimes).received;
-        let clocks = compute_deadlines(&[Regime::UsCaCcpa, Regime::UsVa], PrivacyRequestKind::Deletion, received).unwrap();
-        let due = |now: &str| claim(&regimes).due(clocks.answer_by, at(now));
+        let received_at = context(&regimes).received_at;
+        let deadlines = compute_deadlines(&[Regime::UsCaCcpa, Regime::UsVa], PrivacyRequestKind::Deletion, received_at).unwrap();
+        let due = |now: &str| context(&regimes).due_date(deadlines.answer_by, at(now));
         let far = due("2026-12-01T12:00:00Z");
-        assert_eq!((&*far.day, far.place), ("23 Dec 2026", Some("California")));
-        assert_eq!((&*far.left, far.nearness), ("22 days left", Nearness::Far));
+        assert_eq!((&*far.day, far.jurisdiction), ("23 Dec 2026", Some("California")));
+        assert_eq!((&*far.remaining, far.urgency), ("22 days left", Urgency::Later));
         // It is already the 23rd in London, but still the 22nd in California.
-        assert_eq!(due("2026-12-23T05:00:00Z").left, "Due tomorrow");
-        assert_eq!(due("2026-12-23T20:00:00Z").left, "Due today");
-        assert_eq!(due("2026-12-24T07:59:59Z").nearness, Nearness::Soon);
-        assert_eq!(due("2026-12-24T08:00:00Z").left, "1 day overdue");
+        assert_eq!(due("2026-12-23T05:00:00Z").remaining, "Due tomorrow");
+        assert_eq!(due("2026-12-23T20:00:00Z").remaining, "Due today");
+        assert_eq!(due("2026-12-24T07:59:59Z").urgency, Urgency::Soon);
+        assert_eq!(due("2026-12-24T08:00:00Z").remaining, "1 day overdue");
         assert_eq!(due("2027-01-02T08:00:00Z").day, "23 Dec 2026");
-        assert_eq!(full_day("2027-01-04".parse().unwrap()), "4 Jan 2027");
-        let letter = claim(&regimes).day_of(clocks.answer_by, clocks.answer_by);
+        assert_eq!(format_date("2027-01-04".parse().unwrap()), "4 Jan 2027");
+        let letter = context(&regimes).local_date(deadlines.answer_by, deadlines.answer_by);
         assert_eq!(letter.to_string(), "2026-12-23");
     }
 
     #[test]
-    fn an_unknown_law_has_a_moment_and_no_place() {
-        let due = claim(&["xx-new".to_owned()])
-            .due(at("2026-12-24T07:30:00Z"), at("2026-12-24T08:00:00Z"));
+    fn unknown_law_shows_utc_time_without_jurisdiction() {
+        let due = context(&["xx-new".to_owned()])
+            .due_date(at("2026-12-24T07:30:00Z"), at("2026-12-24T08:00:00Z"));
         assert_eq!(
-            (&*due.day, due.place),
+            (&*due.day, due.jurisdiction),
             ("24 Dec 2026, 07:30 UTC", None),
             "{due:?}"
         );
-        assert_eq!(due.left, "Overdue since today");
+        assert_eq!(due.remaining, "Overdue since today");
     }
 }

@@ -6,17 +6,17 @@ use domicile_ledger::acts::AuditEvent;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::dates::moment;
-use crate::pages::short;
+use crate::dates::format_timestamp;
+use crate::pages::short_reference;
 use crate::words;
 
 /// Returns the name under which the audit log records a signed-in user.
 #[must_use]
-pub fn recorded(user: &str) -> String {
-    format!("{USER}{user}")
+pub fn actor_id(user: &str) -> String {
+    format!("{USER_PREFIX}{user}")
 }
 
-const USER: &str = "user/";
+const USER_PREFIX: &str = "user/";
 
 /// Stands for the user in entries that earlier releases wrote without one.
 pub const UNKNOWN_USER: &str = "An unknown user";
@@ -24,36 +24,36 @@ pub const UNKNOWN_USER: &str = "An unknown user";
 /// Strips the prefixes that distinguish users from certificates (`user/`) and desk users from other
 /// users (`desk:`).
 #[must_use]
-pub fn name(by: &str) -> &str {
-    let by = by.strip_prefix(USER).unwrap_or(by);
-    by.strip_prefix("desk:").unwrap_or(by)
+pub fn display_name(actor: &str) -> &str {
+    let actor = actor.strip_prefix(USER_PREFIX).unwrap_or(actor);
+    actor.strip_prefix("desk:").unwrap_or(actor)
 }
 
 /// Returns whether `user` submitted the request and therefore cannot approve it. Ignores
 /// submissions that allow self-approval.
 #[must_use]
-pub fn filed_by(user: &str, deeds: &[AuditEvent]) -> bool {
-    let own = recorded(user);
-    let is_it = |deed: &AuditEvent| deed.action == "file" && deed.by.as_ref() == Some(&own);
-    let self_approval = |deed: &AuditEvent| deed.details["selfApproval"] == true;
-    deeds.iter().any(|deed| is_it(deed) && !self_approval(deed))
+pub fn is_submitted_by(user: &str, history: &[AuditEvent]) -> bool {
+    let actor = actor_id(user);
+    let is_own_submission = |event: &AuditEvent| event.action == "file" && event.by.as_ref() == Some(&actor);
+    let self_approval = |event: &AuditEvent| event.details["selfApproval"] == true;
+    history.iter().any(|event| is_own_submission(event) && !self_approval(event))
 }
 
 /// Returns the actor's display name, or `You` if the actor is `viewer`.
 #[must_use]
-pub fn who(deed: &AuditEvent, reader: &str) -> String {
-    match &deed.by {
-        Some(by) if *by == recorded(reader) => "You".to_owned(),
-        Some(by) => name(by).to_owned(),
+pub fn describe_actor(event: &AuditEvent, viewer: &str) -> String {
+    match &event.by {
+        Some(actor) if *actor == actor_id(viewer) => "You".to_owned(),
+        Some(actor) => display_name(actor).to_owned(),
         None => UNKNOWN_USER.to_owned(),
     }
 }
 
 /// Describes the action as a phrase that follows the actor's name.
 #[must_use]
-pub fn what(deed: &AuditEvent) -> String {
-    let detail = |name: &str| deed.details.get(name).and_then(Value::as_str);
-    let text = match &*deed.action {
+pub fn describe_action(event: &AuditEvent) -> String {
+    let detail = |name: &str| event.details.get(name).and_then(Value::as_str);
+    let text = match &*event.action {
         "file" => "submitted the request",
         "approve" => "approved the request",
         "refuse" => "denied the request",
@@ -65,7 +65,7 @@ pub fn what(deed: &AuditEvent) -> String {
         "supersede" => "marked the request as replaced",
         "permit" => "reset the lookup limit of another user",
         "fetch" => "downloaded the export",
-        "look" if deed.details.get("found").is_some() => "searched for a data subject",
+        "look" if event.details.get("found").is_some() => "searched for a data subject",
         "look" => "viewed the identifiers of the data subject",
         "retire" => "closed the pending work for a removed system",
         "letter" => match detail("letter") {
@@ -83,12 +83,12 @@ pub fn what(deed: &AuditEvent) -> String {
 
 /// Returns the details of an audit entry as labels and values. Details that this release does not know keep their stored value.
 #[must_use]
-pub fn details(deed: &AuditEvent) -> Vec<(String, String)> {
-    match &deed.details {
+pub fn describe_details(event: &AuditEvent) -> Vec<(String, String)> {
+    match &event.details {
         Value::Null => Vec::new(),
         Value::Object(fields) => fields
             .iter()
-            .filter_map(|(key, value)| describe_detail(&deed.action, key, value))
+            .filter_map(|(key, value)| describe_detail(&event.action, key, value))
             .collect(),
         other => vec![("Details".to_owned(), other.to_string())],
     }
@@ -105,29 +105,29 @@ fn describe_detail(action: &str, key: &str, value: &Value) -> Option<(String, St
         ("close", "outcome", "done") => ("Outcome", "Fulfilled".to_owned()),
         ("close", "outcome", "nobody-found") => ("Outcome", "No match".to_owned()),
         ("file", "selfApproval", "true") => ("Two-person approval", "Not required".to_owned()),
-        ("refuse", "reason", code) => ("Reason", words::capitalize(reason(code))),
+        ("refuse", "reason", code) => ("Reason", words::capitalize(denial_reason_label(code))),
         ("refuse", "section", section) => ("Legal provision", section.to_owned()),
-        ("extend", "reason", code) => ("Reason", words::extension_reason(code)),
+        ("extend", "reason", code) => ("Reason", words::extension_reason_label(code)),
         ("extend", "to", at) => (
             "New deadline",
-            at.parse().map_or_else(|_| at.to_owned(), moment),
+            at.parse().map_or_else(|_| at.to_owned(), format_timestamp),
         ),
-        ("permit", "user", user) => ("User", name(user).to_owned()),
-        ("look", "found", _) => ("Requests found", references(value)),
+        ("permit", "user", user) => ("User", display_name(user).to_owned()),
+        ("look", "found", _) => ("Requests found", format_references(value)),
         ("retire", "target", target) => ("System", target.to_owned()),
-        ("retire", "reason", code) => ("Reason", words::label(code)),
+        ("retire", "reason", code) => ("Reason", words::humanize_name(code)),
         ("retire", "requests", count) => ("Requests affected", count.to_owned()),
-        (_, _, other) => return Some((words::label(key), other.to_owned())),
+        (_, _, other) => return Some((words::humanize_name(key), other.to_owned())),
     };
     Some((label.to_owned(), text))
 }
 
 /// Lists the short references of a JSON array of request IDs.
-fn references(ids: &Value) -> String {
+fn format_references(ids: &Value) -> String {
     let ids = ids.as_array().into_iter().flatten();
     let references: Vec<String> = ids
         .filter_map(|id| id.as_str()?.parse().ok())
-        .map(short)
+        .map(short_reference)
         .collect();
     if references.is_empty() {
         "None".to_owned()
@@ -137,8 +137,8 @@ fn references(ids: &Value) -> String {
 }
 
 #[must_use]
-pub fn reason(word: &str) -> &str {
-    match word {
+pub fn denial_reason_label(code: &str) -> &str {
+    match code {
         "not-verifiable" => "identity could not be verified",
         "not-the-person" => "requester is not the data subject",
         "exempt" => "legal exemption",
@@ -148,12 +148,12 @@ pub fn reason(word: &str) -> &str {
 
 /// Formats `at` relative to `now` if it is less than an hour ago, and as a timestamp otherwise.
 #[must_use]
-pub fn ago(at: Timestamp, now: Timestamp) -> String {
+pub fn format_relative_time(at: Timestamp, now: Timestamp) -> String {
     match now.duration_since(at).as_mins() {
         ..1 => "just now".to_owned(),
         1 => "1 minute ago".to_owned(),
         minutes @ 2..60 => format!("{minutes} minutes ago"),
-        _ => format!("on {}", moment(at)),
+        _ => format!("on {}", format_timestamp(at)),
     }
 }
 
@@ -163,29 +163,29 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn colleagues_are_told_who_did_what_and_when() {
+    fn describes_actor_action_and_time() {
         let now: Timestamp = "2026-12-24T09:14:00Z".parse().unwrap();
-        let deed = json!({
+        let event = json!({
             "act": "refuse", "at": "2026-12-24T09:12:00Z", "by": "user/desk:ben@example.com",
             "details": {"reason": "exempt", "section": "Civ. Code 1798.105(d)(8)"},
         });
-        let deed: AuditEvent = serde_json::from_value(deed).unwrap();
-        assert_eq!(who(&deed, "desk:ada@example.com"), "ben@example.com");
-        assert_eq!(who(&deed, "desk:ben@example.com"), "You");
-        assert_eq!(what(&deed), "denied the request");
-        assert_eq!(ago(deed.at, now), "2 minutes ago");
-        assert_eq!(ago(now, deed.at), "just now", "clock skew");
-        let newer = AuditEvent {
+        let event: AuditEvent = serde_json::from_value(event).unwrap();
+        assert_eq!(describe_actor(&event, "desk:ada@example.com"), "ben@example.com");
+        assert_eq!(describe_actor(&event, "desk:ben@example.com"), "You");
+        assert_eq!(describe_action(&event), "denied the request");
+        assert_eq!(format_relative_time(event.at, now), "2 minutes ago");
+        assert_eq!(format_relative_time(now, event.at), "just now", "clock skew");
+        let unknown_event = AuditEvent {
             action: "hold".to_owned(),
-            ..deed
+            ..event
         };
-        assert!(what(&newer).ends_with("hold"));
+        assert!(describe_action(&unknown_event).ends_with("hold"));
     }
 
     #[test]
     fn details_are_labeled_and_unknown_ones_are_kept() {
         let id = "019b2f0e-6c3a-7d10-8a55-2f7f6a1f3c11";
-        for (act, stored, expected) in [
+        for (action, stored, expected) in [
             ("approve", json!(null), vec![]),
             ("letter", json!({"letter": "receipt"}), vec![]),
             (
@@ -207,13 +207,13 @@ mod tests {
             ("hold", json!({"caseId": 7}), vec!["Case ID: 7"]),
             ("hold", json!([1]), vec!["Details: [1]"]),
         ] {
-            let entry = json!({"act": act, "at": "2026-12-24T09:12:00Z", "details": stored});
-            let mut lines: Vec<String> = details(&serde_json::from_value(entry).unwrap())
+            let entry = json!({"act": action, "at": "2026-12-24T09:12:00Z", "details": stored});
+            let mut lines: Vec<String> = describe_details(&serde_json::from_value(entry).unwrap())
                 .iter()
                 .map(|(label, value)| format!("{label}: {value}"))
                 .collect();
             lines.sort();
-            assert_eq!(lines, expected, "{act}");
+            assert_eq!(lines, expected, "{action}");
         }
     }
 }

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use serde_json::{Map, Value};
 
 /// The counters that connectors report: the JSON key, the singular noun and the plural noun.
-const COUNTED: [(&str, &str, &str); 8] = [
+const COUNTERS: [(&str, &str, &str); 8] = [
     ("rows", "row", "rows"),
     ("keys", "key", "keys"),
     ("messages", "message", "messages"),
@@ -25,54 +25,54 @@ const COUNTED: [(&str, &str, &str); 8] = [
 ];
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Seen {
+pub struct EvidenceSummary {
     /// The data that was found, such as `2 rows in customer, 5 in orders`.
-    pub what: Option<String>,
+    pub found: Option<String>,
     /// When the target was read, to verify an erasure or to build an export.
     pub read_at: Option<Timestamp>,
     /// Every field of the evidence, as label and value.
-    pub all: Vec<(String, String)>,
+    pub fields: Vec<(String, String)>,
 }
 
-impl Seen {
+impl EvidenceSummary {
     #[must_use]
-    pub fn of(evidence: &Evidence) -> Self {
-        let all = &evidence.0;
+    pub fn new(evidence: &Evidence) -> Self {
+        let object = &evidence.0;
         // The first erasure shows how much data existed. The evidence of an export has no erasures.
-        let erased = all.get("erased").and_then(|all| all.get(0));
-        let first = erased.and_then(Value::as_object).unwrap_or(all);
-        let what = COUNTED.iter().filter_map(|names| counted(first, *names));
-        let what: Vec<String> = what.collect();
-        let read = all
+        let erased = object.get("erased").and_then(|object| object.get(0));
+        let counters = erased.and_then(Value::as_object).unwrap_or(object);
+        let counts = COUNTERS.iter().filter_map(|names| format_counter(counters, *names));
+        let counts: Vec<String> = counts.collect();
+        let read_at = object
             .get("probed")
             .and_then(Value::as_object)
-            .unwrap_or(all)
+            .unwrap_or(object)
             .get("readAt");
         Self {
-            what: match evidence.found() {
+            found: match evidence.found() {
                 Some(false) => Some("no matching data".to_owned()),
-                _ if what.is_empty() => None,
-                _ => Some(what.join(", ")),
+                _ if counts.is_empty() => None,
+                _ => Some(counts.join(", ")),
             },
-            read_at: read.and_then(Value::as_str).and_then(|at| at.parse().ok()),
-            all: fields("", all),
+            read_at: read_at.and_then(Value::as_str).and_then(|at| at.parse().ok()),
+            fields: flatten_fields("", object),
         }
     }
 }
 
 /// Formats one counter, such as `2 rows in customer, 5 in orders` or `14 keys`.
-fn counted(said: &Map<String, Value>, (name, one, many): (&str, &str, &str)) -> Option<String> {
-    let noun = |n: u64| if n == 1 { one } else { many };
-    match said.get(name)? {
-        Value::Object(places) => {
-            let there = places
+fn format_counter(counters: &Map<String, Value>, (name, singular, plural): (&str, &str, &str)) -> Option<String> {
+    let noun = |n: u64| if n == 1 { singular } else { plural };
+    match counters.get(name)? {
+        Value::Object(counts) => {
+            let nonzero = counts
                 .iter()
-                .filter_map(|(place, n)| Some((place, n.as_u64().filter(|n| *n > 0)?)));
-            let parts: Vec<String> = there
+                .filter_map(|(location, n)| Some((location, n.as_u64().filter(|n| *n > 0)?)));
+            let parts: Vec<String> = nonzero
                 .enumerate()
-                .map(|(i, (place, n))| match i {
-                    0 => format!("{n} {} in {place}", noun(n)),
-                    _ => format!("{n} in {place}"),
+                .map(|(i, (location, n))| match i {
+                    0 => format!("{n} {} in {location}", noun(n)),
+                    _ => format!("{n} in {location}"),
                 })
                 .collect();
             (!parts.is_empty()).then(|| parts.join(", "))
@@ -85,14 +85,14 @@ fn counted(said: &Map<String, Value>, (name, one, many): (&str, &str, &str)) -> 
 }
 
 /// Flattens evidence into labeled values. Each label starts with `prefix`.
-fn fields(prefix: &str, evidence: &Map<String, Value>) -> Vec<(String, String)> {
+fn flatten_fields(prefix: &str, evidence: &Map<String, Value>) -> Vec<(String, String)> {
     sorted_fields(evidence)
         .into_iter()
-        .flat_map(|(key, value)| field(prefix, key, value))
+        .flat_map(|(key, value)| flatten_field(prefix, key, value))
         .collect()
 }
 
-fn field(prefix: &str, key: &str, value: &Value) -> Vec<(String, String)> {
+fn flatten_field(prefix: &str, key: &str, value: &Value) -> Vec<(String, String)> {
     let name = format!("{prefix}{}", label(key, value));
     if let Some(time) = format_unix_time(key, value) {
         return vec![(name, time)];
@@ -100,31 +100,31 @@ fn field(prefix: &str, key: &str, value: &Value) -> Vec<(String, String)> {
     match value {
         // A worker keeps only the first and the last erasure of a step.
         Value::Array(erasures) if key == "erased" => match erasures.as_slice() {
-            [only] => field(prefix, key, only),
-            [Value::Object(first), Value::Object(last)] => [
-                fields("first erasure › ", first),
-                fields("last erasure › ", last),
+            [only] => flatten_field(prefix, key, only),
+            [Value::Object(counters), Value::Object(last)] => [
+                flatten_fields("first erasure › ", counters),
+                flatten_fields("last erasure › ", last),
             ]
             .concat(),
-            _ => lines(&name, value),
+            _ => flatten_value(&name, value),
         },
-        Value::Object(nested) if has_fields(key) => fields(&format!("{name} › "), nested),
-        _ => lines(&name, value),
+        Value::Object(nested) if has_fields(key) => flatten_fields(&format!("{name} › "), nested),
+        _ => flatten_value(&name, value),
     }
 }
 
 /// Flattens a value whose keys are names in the target system, which are shown unchanged.
-fn lines(name: &str, value: &Value) -> Vec<(String, String)> {
+fn flatten_value(name: &str, value: &Value) -> Vec<(String, String)> {
     if let Some(text) = format_inline(value) {
         return vec![(name.to_owned(), text)];
     }
     match value {
         Value::Object(parts) if !parts.is_empty() => parts
             .iter()
-            .flat_map(|(part, value)| lines(&format!("{name} › {part}"), value))
+            .flat_map(|(part, value)| flatten_value(&format!("{name} › {part}"), value))
             .collect(),
         Value::Array(parts) if !parts.is_empty() => {
-            parts.iter().flat_map(|value| lines(name, value)).collect()
+            parts.iter().flat_map(|value| flatten_value(name, value)).collect()
         }
         _ => vec![(name.to_owned(), "none".to_owned())],
     }
@@ -135,32 +135,32 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn seen(evidence: Value) -> Seen {
-        Seen::of(&serde_json::from_value(evidence).unwrap())
+    fn summarize(evidence: Value) -> EvidenceSummary {
+        EvidenceSummary::new(&serde_json::from_value(evidence).unwrap())
     }
 
     #[test]
-    fn what_there_was_comes_first() {
-        let proof = seen(json!({
+    fn summarizes_counts_of_first_erasure() {
+        let summary = summarize(json!({
             "found": true,
             "erased": [{"found": true, "rows": {"customer": 1, "letters": 0, "orders": 5}, "position": "0/1"}, {"rows": {"customer": 0}}],
             "probed": {"readAt": "2026-12-01T09:01:12Z", "standbys": ["a", "b"]},
         }));
-        assert_eq!(proof.what.unwrap(), "1 row in customer, 5 in orders");
-        assert_eq!(proof.read_at, Some("2026-12-01T09:01:12Z".parse().unwrap()));
+        assert_eq!(summary.found.unwrap(), "1 row in customer, 5 in orders");
+        assert_eq!(summary.read_at, Some("2026-12-01T09:01:12Z".parse().unwrap()));
         let standbys = ("verification › standbys".to_owned(), "a, b".to_owned());
-        assert!(proof.all.contains(&standbys), "{:?}", proof.all);
-        assert_eq!(proof.all.len(), 9);
+        assert!(summary.fields.contains(&standbys), "{:?}", summary.fields);
+        assert_eq!(summary.fields.len(), 9);
     }
 
     #[test]
     fn postgresql_standbys_are_labeled_and_table_names_are_not() {
-        let proof = seen(json!({
+        let summary = summarize(json!({
             "erased": [{"position": "0/1", "rows": {"showIt": 1}}],
             "probed": {"standbys": {"awayOrBehind": 0, "showIt": 2}},
         }));
-        let lines: Vec<String> = proof
-            .all
+        let lines: Vec<String> = summary
+            .fields
             .iter()
             .map(|(name, value)| format!("{name}: {value}"))
             .collect();
@@ -176,16 +176,16 @@ mod tests {
     }
 
     #[test]
-    fn copies_and_those_who_were_not_there_are_told_apart() {
-        let copy = seen(
+    fn distinguishes_export_no_match_and_unknown_result() {
+        let export = summarize(
             json!({"found": true, "keys": {"session:*": 14}, "readAt": "2026-12-01T09:01:12Z"}),
         );
-        assert_eq!(copy.what.unwrap(), "14 keys in session:*");
-        assert!(copy.read_at.is_some());
-        let nobody =
-            seen(json!({"found": false, "erased": [{"found": false, "rows": {"customer": 0}}]}));
-        assert_eq!(nobody.what.unwrap(), "no matching data");
+        assert_eq!(export.found.unwrap(), "14 keys in session:*");
+        assert!(export.read_at.is_some());
+        let no_match =
+            summarize(json!({"found": false, "erased": [{"found": false, "rows": {"customer": 0}}]}));
+        assert_eq!(no_match.found.unwrap(), "no matching data");
         // The response to the erasure was lost, so the amount of data is unknown.
-        assert_eq!(seen(json!({"erased": [{"unanswered": true}]})).what, None);
+        assert_eq!(summarize(json!({"erased": [{"unanswered": true}]})).found, None);
     }
 }

@@ -13,10 +13,10 @@ use crate::legacy_text::Labels;
 use crate::words;
 
 /// The request types, in column order.
-pub const KINDS: [PrivacyRequestKind; 4] = [PrivacyRequestKind::Deletion, PrivacyRequestKind::Access, PrivacyRequestKind::Correction, PrivacyRequestKind::OptOut];
+pub const REQUEST_KINDS: [PrivacyRequestKind; 4] = [PrivacyRequestKind::Deletion, PrivacyRequestKind::Access, PrivacyRequestKind::Correction, PrivacyRequestKind::OptOut];
 
 /// The dispositions that call for a final response.
-const ANSWERS: [Disposition; 4] = [
+const FINAL_DISPOSITIONS: [Disposition; 4] = [
     Disposition::Complied,
     Disposition::PartlyComplied,
     Disposition::NoMatch,
@@ -25,25 +25,25 @@ const ANSWERS: [Disposition; 4] = [
 
 /// The metrics for the requests under one law, or for all requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Report {
+pub struct MetricsReport {
     /// The title of the law, or "All requests".
     pub title: String,
-    pub lines: Vec<Line>,
+    pub rows: Vec<MetricsRow>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Line {
+pub struct MetricsRow {
     pub label: String,
     /// Whether this row breaks down the closest preceding row that is not a detail.
-    pub detail: bool,
+    pub is_detail: bool,
     /// One value for each of [`REQUEST_KINDS`]. Empty if there is no value.
-    pub figures: [String; KINDS.len()],
+    pub values: [String; REQUEST_KINDS.len()],
 }
 
 /// Returns one report per law. A report for all requests comes first, unless there is only one law.
 #[must_use]
-pub fn reports(tallies: &[RequestTally], labels: Labels) -> Vec<Report> {
-    let mut laws: BTreeMap<&str, Requests<'_>> = BTreeMap::new();
+pub fn build_reports(tallies: &[RequestTally], labels: Labels) -> Vec<MetricsReport> {
+    let mut laws: BTreeMap<&str, LawTallies<'_>> = BTreeMap::new();
     // A resubmitted request counts only once.
     for tally in tallies.iter().filter(|t| t.disposition != Disposition::Resubmitted) {
         laws.entry(&tally.law).or_default().0.push(tally);
@@ -51,109 +51,109 @@ pub fn reports(tallies: &[RequestTally], labels: Labels) -> Vec<Report> {
     if laws.len() == 2 {
         laws.remove("");
     }
-    let reports = laws.iter().map(|(law, requests)| Report {
+    let reports = laws.iter().map(|(law, requests)| MetricsReport {
         title: match *law {
             "" => "All requests".to_owned(),
-            law => words::law(law),
+            law => words::law_title(law),
         },
-        lines: requests.lines(labels),
+        rows: requests.rows(labels),
     });
     reports.collect()
 }
 
 /// The tallies of the requests under one law.
 #[derive(Default)]
-struct Requests<'a>(Vec<&'a RequestTally>);
+struct LawTallies<'a>(Vec<&'a RequestTally>);
 
-impl Requests<'_> {
-    fn lines(&self, labels: Labels) -> Vec<Line> {
-        let came = |answer| self.count(labels.outcome(answer), move |t| t.disposition == answer);
-        let mut lines = vec![
-            self.count("received", |_| true),
-            came(Disposition::Complied),
-            came(Disposition::PartlyComplied),
+impl LawTallies<'_> {
+    fn rows(&self, labels: Labels) -> Vec<MetricsRow> {
+        let disposition_row = |disposition| self.count_row(labels.outcome(disposition), move |t| t.disposition == disposition);
+        let mut rows = vec![
+            self.count_row("received", |_| true),
+            disposition_row(Disposition::Complied),
+            disposition_row(Disposition::PartlyComplied),
         ];
-        lines.extend(self.kept(labels));
-        lines.extend([came(Disposition::NoMatch), came(Disposition::Refused)]);
-        lines.extend(self.refusals(labels));
-        lines.extend([Disposition::Withdrawn, Disposition::Lapsed, Disposition::Open].map(came));
-        lines.push(self.count("closed without a recorded response", |t| {
-            ANSWERS.contains(&t.disposition) && t.days.is_none()
+        rows.extend(self.retention_rows(labels));
+        rows.extend([disposition_row(Disposition::NoMatch), disposition_row(Disposition::Refused)]);
+        rows.extend(self.denial_rows(labels));
+        rows.extend([Disposition::Withdrawn, Disposition::Lapsed, Disposition::Open].map(disposition_row));
+        rows.push(self.count_row("closed without a recorded response", |t| {
+            FINAL_DISPOSITIONS.contains(&t.disposition) && t.days.is_none()
         }));
-        lines.push(self.days(&labels.response_days("median"), median));
-        lines.push(self.days(&labels.response_days("mean"), mean));
-        let due = |t: &RequestTally| ANSWERS.contains(&t.disposition) || t.disposition == Disposition::Open;
-        lines.push(self.count("late", |t| t.late && due(t)));
-        lines
+        rows.push(self.response_time_row(&labels.response_days("median"), median));
+        rows.push(self.response_time_row(&labels.response_days("mean"), mean));
+        let needs_response = |t: &RequestTally| FINAL_DISPOSITIONS.contains(&t.disposition) || t.disposition == Disposition::Open;
+        rows.push(self.count_row("late", |t| t.late && needs_response(t)));
+        rows
     }
 
     /// Returns one row for each legal ground on which data was retained.
-    fn kept(&self, labels: Labels) -> Vec<Line> {
-        let part = self.0.iter().filter(|t| t.disposition == Disposition::PartlyComplied);
-        let grounds: BTreeSet<&String> = part.flat_map(|t| &t.grounds).collect();
-        let line = |ground: &String| Line {
-            detail: true,
-            ..self.count(labels.retained(ground), |t| {
+    fn retention_rows(&self, labels: Labels) -> Vec<MetricsRow> {
+        let partial = self.0.iter().filter(|t| t.disposition == Disposition::PartlyComplied);
+        let grounds: BTreeSet<&String> = partial.flat_map(|t| &t.grounds).collect();
+        let to_row = |ground: &String| MetricsRow {
+            is_detail: true,
+            ..self.count_row(labels.retained(ground), |t| {
                 t.disposition == Disposition::PartlyComplied && t.grounds.contains(ground)
             })
         };
-        grounds.into_iter().map(line).collect()
+        grounds.into_iter().map(to_row).collect()
     }
 
     /// Returns one row for each combination of denial reason and legal grounds.
-    fn refusals(&self, labels: Labels) -> Vec<Line> {
+    fn denial_rows(&self, labels: Labels) -> Vec<MetricsRow> {
         let refused = self.0.iter().filter(|t| t.disposition == Disposition::Refused);
         let reasons: BTreeSet<_> = refused.map(|t| (&t.reason, &t.grounds)).collect();
-        let line = |(reason, grounds): (&Option<String>, &Vec<String>)| Line {
-            detail: true,
-            ..self.count(labels.denied(reason.as_deref(), grounds), |t| {
+        let to_row = |(reason, grounds): (&Option<String>, &Vec<String>)| MetricsRow {
+            is_detail: true,
+            ..self.count_row(labels.denied(reason.as_deref(), grounds), |t| {
                 t.disposition == Disposition::Refused && (&t.reason, &t.grounds) == (reason, grounds)
             })
         };
-        reasons.into_iter().map(line).collect()
+        reasons.into_iter().map(to_row).collect()
     }
 
-    fn count(&self, label: impl Into<String>, which: impl Fn(&RequestTally) -> bool) -> Line {
-        self.line(label, |kind| {
-            let some = self.0.iter().filter(|t| t.kind == kind && which(t));
-            some.map(|t| t.requests).sum::<u64>().to_string()
+    fn count_row(&self, label: impl Into<String>, predicate: impl Fn(&RequestTally) -> bool) -> MetricsRow {
+        self.row(label, |kind| {
+            let matching = self.0.iter().filter(|t| t.kind == kind && predicate(t));
+            matching.map(|t| t.requests).sum::<u64>().to_string()
         })
     }
 
-    fn days(&self, label: &str, of: fn(&Days) -> Option<Tenths>) -> Line {
-        self.line(label, |kind| {
-            let mut days = Days::new();
-            let some = self.0.iter().filter(|t| t.kind == kind);
-            for tally in some.filter(|t| ANSWERS.contains(&t.disposition)) {
-                if let Some(taken) = tally.days {
-                    *days.entry(taken).or_default() += tally.requests;
+    fn response_time_row(&self, label: &str, statistic: fn(&DaysHistogram) -> Option<Tenths>) -> MetricsRow {
+        self.row(label, |kind| {
+            let mut days = DaysHistogram::new();
+            let matching = self.0.iter().filter(|t| t.kind == kind);
+            for tally in matching.filter(|t| FINAL_DISPOSITIONS.contains(&t.disposition)) {
+                if let Some(elapsed) = tally.days {
+                    *days.entry(elapsed).or_default() += tally.requests;
                 }
             }
-            of(&days).map(|days| days.to_string()).unwrap_or_default()
+            statistic(&days).map(|days| days.to_string()).unwrap_or_default()
         })
     }
 
-    fn line(&self, label: impl Into<String>, figure: impl Fn(PrivacyRequestKind) -> String) -> Line {
-        Line {
+    fn row(&self, label: impl Into<String>, value_for: impl Fn(PrivacyRequestKind) -> String) -> MetricsRow {
+        MetricsRow {
             label: label.into(),
-            detail: false,
-            figures: KINDS.map(figure),
+            is_detail: false,
+            values: REQUEST_KINDS.map(value_for),
         }
     }
 }
 
 /// Returns the label for a denial reason and the legal provisions that support it.
 #[must_use]
-pub fn refusal(reason: Option<&str>, grounds: &[String]) -> String {
-    let why = deeds::reason(reason.unwrap_or_default());
+pub fn denial_label(reason: Option<&str>, grounds: &[String]) -> String {
+    let label = deeds::denial_reason_label(reason.unwrap_or_default());
     match grounds {
-        [] => format!("denied: {why}"),
-        grounds => format!("denied: {why} under {}", grounds.join(", ")),
+        [] => format!("denied: {label}"),
+        grounds => format!("denied: {label} under {}", grounds.join(", ")),
     }
 }
 
 /// The number of requests, by days to respond.
-type Days = BTreeMap<u32, u64>;
+type DaysHistogram = BTreeMap<u32, u64>;
 
 /// A number with one decimal place, stored in tenths.
 struct Tenths(u64);
@@ -168,34 +168,34 @@ impl std::fmt::Display for Tenths {
 }
 
 /// Returns the median. For an even number of requests, this is the mean of the two middle values.
-fn median(days: &Days) -> Option<Tenths> {
-    let all: u64 = days.values().sum();
+fn median(days: &DaysHistogram) -> Option<Tenths> {
+    let total: u64 = days.values().sum();
     let nth = |n: u64| {
-        let mut before = 0;
+        let mut cumulative = 0;
         let reached = days.iter().find(|(_, requests)| {
-            before += **requests;
-            before > n
+            cumulative += **requests;
+            cumulative > n
         });
         reached.map(|(days, _)| u64::from(*days))
     };
-    Some(Tenths((nth(all.checked_sub(1)? / 2)? + nth(all / 2)?) * 5))
+    Some(Tenths((nth(total.checked_sub(1)? / 2)? + nth(total / 2)?) * 5))
 }
 
-fn mean(days: &Days) -> Option<Tenths> {
-    let all: u64 = days.values().sum();
+fn mean(days: &DaysHistogram) -> Option<Tenths> {
+    let total: u64 = days.values().sum();
     let sum: u64 = days.iter().map(|(days, n)| u64::from(*days) * n).sum();
-    Some(Tenths((sum * 10 + all / 2).checked_div(all)?))
+    Some(Tenths((sum * 10 + total / 2).checked_div(total)?))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn tally(law: &str, answer: Disposition, days: u32, requests: u64) -> RequestTally {
+    fn tally(law: &str, disposition: Disposition, days: u32, requests: u64) -> RequestTally {
         RequestTally {
             law: law.to_owned(),
             kind: PrivacyRequestKind::Deletion,
-            disposition: answer,
+            disposition,
             reason: None,
             grounds: Vec::new(),
             days: Some(days),
@@ -204,20 +204,20 @@ mod tests {
         }
     }
 
-    fn figure<'a>(report: &'a Report, label: &str) -> &'a str {
-        let line = report.lines.iter().find(|line| line.label == label);
-        let of = line.map(|line| &*line.figures[0]);
-        of.unwrap_or_else(|| panic!("no {label}: {report:?}"))
+    fn metric<'a>(report: &'a MetricsReport, label: &str) -> &'a str {
+        let row = report.rows.iter().find(|row| row.label == label);
+        let value = row.map(|row| &*row.values[0]);
+        value.unwrap_or_else(|| panic!("no {label}: {report:?}"))
     }
 
     #[test]
-    fn what_was_received_is_the_sum_of_what_came_of_it() {
+    fn received_count_is_sum_of_dispositions() {
         let refused = |reason: &str, section: Option<&str>| RequestTally {
             reason: Some(reason.to_owned()),
             grounds: section.into_iter().map(str::to_owned).collect(),
             ..tally("eu-gdpr", Disposition::Refused, 3, 1)
         };
-        let kept = RequestTally {
+        let retained = RequestTally {
             grounds: vec!["tax law".to_owned()],
             ..tally("eu-gdpr", Disposition::PartlyComplied, 40, 2)
         };
@@ -225,9 +225,9 @@ mod tests {
             late: true,
             ..tally("eu-gdpr", Disposition::Open, 0, 1)
         };
-        let all = [
+        let tallies = [
             tally("eu-gdpr", Disposition::Complied, 1, 5),
-            kept,
+            retained,
             refused("exempt", Some("Art. 17(3)(b)")),
             refused("other", None),
             tally("eu-gdpr", Disposition::Resubmitted, 1, 7),
@@ -238,7 +238,7 @@ mod tests {
             },
             late,
         ];
-        let reports = reports(&all, Labels::Standard);
+        let reports = build_reports(&tallies, Labels::Standard);
         let [report] = &*reports else {
             panic!("{reports:?}")
         };
@@ -258,36 +258,36 @@ mod tests {
             ("mean days to respond", "10.1"),
             ("late", "1"),
         ] {
-            assert_eq!(figure(report, label), expected, "{label}");
+            assert_eq!(metric(report, label), expected, "{label}");
         }
-        let none = report.lines.iter().find(|l| l.label.starts_with("mean"));
-        assert_eq!(none.unwrap().figures[1], "", "there are no access requests");
+        let mean_row = report.rows.iter().find(|l| l.label.starts_with("mean"));
+        assert_eq!(mean_row.unwrap().values[1], "", "there are no access requests");
     }
 
     #[test]
-    fn all_requests_come_first_where_there_are_several_laws() {
-        let of = |laws: &[&str]| {
-            let all = laws.iter().map(|law| tally(law, Disposition::Complied, 1, 1));
-            let reports = reports(&all.collect::<Vec<_>>(), Labels::Standard).into_iter();
+    fn report_for_all_requests_comes_first_with_several_laws() {
+        let titles = |laws: &[&str]| {
+            let tallies = laws.iter().map(|law| tally(law, Disposition::Complied, 1, 1));
+            let reports = build_reports(&tallies.collect::<Vec<_>>(), Labels::Standard).into_iter();
             reports.map(|report| report.title).collect::<Vec<_>>()
         };
-        assert_eq!(of(&["", "uk-gdpr"]), [words::law("uk-gdpr")]);
-        assert_eq!(of(&["", "uk-gdpr", "eu-gdpr"])[0], "All requests");
+        assert_eq!(titles(&["", "uk-gdpr"]), [words::law_title("uk-gdpr")]);
+        assert_eq!(titles(&["", "uk-gdpr", "eu-gdpr"])[0], "All requests");
         // Requests under a law that a newer release added appear only in this report.
-        assert_eq!(of(&[""]), ["All requests"]);
-        assert!(of(&[]).is_empty());
+        assert_eq!(titles(&[""]), ["All requests"]);
+        assert!(titles(&[]).is_empty());
     }
 
     #[test]
-    fn the_middle_of_an_even_number_lies_between_two() {
-        let of = |days: &[(u32, u64)]| {
+    fn median_of_even_count_is_mean_of_middle_values() {
+        let median_of = |days: &[(u32, u64)]| {
             let days = days.iter().copied().collect();
             median(&days).map(|days| days.to_string())
         };
-        assert_eq!(of(&[]), None);
-        assert_eq!(of(&[(4, 1)]).unwrap(), "4");
-        assert_eq!(of(&[(1, 2), (4, 2)]).unwrap(), "2.5");
-        assert_eq!(of(&[(1, 2), (4, 3)]).unwrap(), "4");
-        assert!(mean(&Days::new()).is_none());
+        assert_eq!(median_of(&[]), None);
+        assert_eq!(median_of(&[(4, 1)]).unwrap(), "4");
+        assert_eq!(median_of(&[(1, 2), (4, 2)]).unwrap(), "2.5");
+        assert_eq!(median_of(&[(1, 2), (4, 3)]).unwrap(), "4");
+        assert!(mean(&DaysHistogram::new()).is_none());
     }
 }

@@ -60,7 +60,7 @@ impl Labels {
     #[must_use]
     pub fn channel(self, channel: Channel) -> &'static str {
         match (self, channel) {
-            (Self::Standard, _) => words::channel(channel),
+            (Self::Standard, _) => words::channel_label(channel),
             (_, Channel::Api) => "by a form or an app",
             (_, Channel::Operator) => "by letter, telephone or at the counter",
             (_, Channel::Agent) => "by an agent",
@@ -72,7 +72,7 @@ impl Labels {
     #[must_use]
     pub fn outcome(self, outcome: Disposition) -> &'static str {
         match (self, outcome) {
-            (Self::Standard, _) => words::answered(outcome),
+            (Self::Standard, _) => words::disposition_label(outcome),
             (_, Disposition::Complied) => "complied with in whole",
             (_, Disposition::PartlyComplied) => "complied with in part",
             (_, Disposition::NoMatch) => "nothing found",
@@ -88,7 +88,7 @@ impl Labels {
     #[must_use]
     pub fn reason(self, code: &str) -> &str {
         match (self, code) {
-            (Self::Standard, _) => deeds::reason(code),
+            (Self::Standard, _) => deeds::denial_reason_label(code),
             (_, "not-verifiable") => "nobody can make sure that it is them",
             (_, "not-the-person") => "it isn't them",
             (_, "exempt") => "the law permits it",
@@ -101,7 +101,7 @@ impl Labels {
     pub fn denied(self, code: Option<&str>, grounds: &[String]) -> String {
         let reason = self.reason(code.unwrap_or_default());
         match (self, grounds) {
-            (Self::Standard, _) => figures::refusal(code, grounds),
+            (Self::Standard, _) => figures::denial_label(code, grounds),
             (_, []) => format!("refused: {reason}"),
             _ => format!("refused: {reason} by {}", grounds.join(", ")),
         }
@@ -151,7 +151,7 @@ mod tests {
             ];
             let reasons = ["not-verifiable", "not-the-person", "exempt", "other"];
             [
-                figures::KINDS.map(|kind| labels.kind(kind)).join("|"),
+                figures::REQUEST_KINDS.map(|kind| labels.kind(kind)).join("|"),
                 channels.map(|channel| labels.channel(channel)).join("|"),
                 outcomes.map(|outcome| labels.outcome(outcome)).join("|"),
                 reasons.map(|code| labels.reason(code)).join("|"),

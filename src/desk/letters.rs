@@ -17,58 +17,58 @@ use domicile_ledger::model::{PrivacyRequestKind, FinalOutcome, RequestState};
 use jiff::Timestamp;
 use jiff::civil::Date;
 
-use crate::dates::Claim;
-pub use own::{ENGLISH, Fact, Facts, Own};
+use crate::dates::DeadlineContext;
+pub use own::{DEFAULT_LANGUAGE, PlaceholderValue, Placeholders, CustomTemplates};
 
 /// Marks where the user must write a reason that the ledger does not record.
 pub const REASON_PLACEHOLDER: &str = "[state the reason]";
 
 /// A letter that can be sent now.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Draft {
+pub struct LetterDraft {
     pub letter: Letter,
     pub title: &'static str,
     /// The default text, up to the signature.
     pub text: String,
     /// The names of the custom templates that can replace `text`, most specific first.
-    pub names: Vec<String>,
+    pub template_names: Vec<String>,
     /// The values that a custom template can use.
-    pub facts: Facts,
+    pub placeholders: Placeholders,
 }
 
 /// Returns the letters that can be sent in the request's current state.
 #[must_use]
-pub fn drafts(view: &RequestView, now: Timestamp) -> Vec<Draft> {
+pub fn available_drafts(view: &RequestView, now: Timestamp) -> Vec<LetterDraft> {
     let refused = view
         .decision
         .as_ref()
         .filter(|d| d.outcome.as_deref() == Some("refused"));
     if let Some(decision) = refused {
-        let why = decision.reason.as_deref().unwrap_or("other");
+        let reason_code = decision.reason.as_deref().unwrap_or("other");
         let section = decision.section.as_deref();
-        return vec![Draft {
+        return vec![LetterDraft {
             letter: Letter::Refusal,
             title: "Denial notice",
-            text: text(view, &refusal(view, why, section)),
-            names: vec![format!("refusal-{why}"), "refusal".to_owned()],
-            facts: facts(view, now, [("section", section.map(said))]),
+            text: default_text(view, &denial_body(view, reason_code, section)),
+            template_names: vec![format!("refusal-{reason_code}"), "refusal".to_owned()],
+            placeholders: build_placeholders(view, now, [("section", section.map(text_value))]),
         }];
     }
-    if is_filed_anew(view) {
+    if is_resubmitted(view) {
         // The replacement request gets the final response.
         return Vec::new();
     }
     if view.state.is_terminal() {
-        return answer(view, now).into_iter().collect();
+        return final_response_draft(view, now).into_iter().collect();
     }
-    let draft = |letter, title, name: &str, by, body: &str| Draft {
+    let draft = |letter, title, name: &str, respond_by, body: &str| LetterDraft {
         letter,
         title,
-        text: text(view, body),
-        names: vec![format!("{name}-{}", view.kind), name.to_owned()],
-        facts: facts(view, now, [("answer-by", Some(Fact::Day(by)))]),
+        text: default_text(view, body),
+        template_names: vec![format!("{name}-{}", view.kind), name.to_owned()],
+        placeholders: build_placeholders(view, now, [("answer-by", Some(PlaceholderValue::Date(respond_by)))]),
     };
-    let by = day(view, view.deadline());
+    let respond_by = local_date(view, view.deadline());
     // Several laws forbid identity verification for opt-outs.
     let follow_up = match view.kind {
         PrivacyRequestKind::OptOut => "We will contact you if we need more information.",
@@ -76,16 +76,16 @@ pub fn drafts(view: &RequestView, now: Timestamp) -> Vec<Draft> {
     };
     let receipt = format!(
         "We have received your request and will respond by {}. {follow_up}",
-        written(by)
+        format_long_date(respond_by)
     );
-    let receipt = draft(Letter::Receipt, "Acknowledgment", "receipt", by, &receipt);
-    let to = match view.extended_to {
-        Some(to) => Some(to),
+    let receipt = draft(Letter::Receipt, "Acknowledgment", "receipt", respond_by, &receipt);
+    let new_deadline = match view.extended_to {
+        Some(new_deadline) => Some(new_deadline),
         None => extended_deadline(view, now, now).ok(),
     };
-    let later = to.map(|to| {
+    let extension_notice = new_deadline.map(|new_deadline| {
         // After an extension, another law with a different time zone may govern the deadline.
-        let to = claim(view, true).day_of(to, to);
+        let new_deadline = deadline_context(view, true).local_date(new_deadline, new_deadline);
         let reason = match view.extension_reason.as_deref() {
             Some("complexity") => "your request is complex",
             Some("number-of-requests") => "we are handling a large number of requests",
@@ -95,85 +95,85 @@ pub fn drafts(view: &RequestView, now: Timestamp) -> Vec<Draft> {
         };
         let body = format!(
             "We need more time to complete your request because {reason}. We will respond by {}.",
-            written(to)
+            format_long_date(new_deadline)
         );
         draft(
             Letter::Extension,
             "Extension notice",
             "extension",
-            to,
+            new_deadline,
             &body,
         )
     });
-    std::iter::once(receipt).chain(later).collect()
+    std::iter::once(receipt).chain(extension_notice).collect()
 }
 
 /// Wraps `body` in the default greeting and closing.
-fn text(view: &RequestView, body: &str) -> String {
+fn default_text(view: &RequestView, body: &str) -> String {
     format!(
         "Hello,\n\n{}\n\n{body}\n\nYour reference number is {}. Please include it if you contact us about this request.\n\nSincerely,",
-        opening(view),
+        opening_sentence(view),
         view.id
     )
 }
 
-fn said(text: &str) -> Fact {
-    Fact::Text(text.to_owned())
+fn text_value(text: &str) -> PlaceholderValue {
+    PlaceholderValue::Text(text.to_owned())
 }
 
-fn facts<const N: usize>(
+fn build_placeholders<const N: usize>(
     view: &RequestView,
     now: Timestamp,
-    more: [(&'static str, Option<Fact>); N],
-) -> Facts {
-    let always = [
-        ("reference", Some(Fact::Text(view.id.to_string()))),
-        ("received", Some(Fact::Day(received(view)))),
-        ("today", Some(Fact::Day(day(view, now)))),
+    specific: [(&'static str, Option<PlaceholderValue>); N],
+) -> Placeholders {
+    let common = [
+        ("reference", Some(PlaceholderValue::Text(view.id.to_string()))),
+        ("received", Some(PlaceholderValue::Date(receipt_date(view)))),
+        ("today", Some(PlaceholderValue::Date(local_date(view, now)))),
     ];
-    always.into_iter().chain(more).collect()
+    common.into_iter().chain(specific).collect()
 }
 
 /// Returns the audit event that marked `letter` as sent.
 #[must_use]
-pub fn sent(deeds: &[AuditEvent], letter: Letter) -> Option<&AuditEvent> {
-    let word = serde_json::to_value(letter).ok()?;
-    deeds
+pub fn find_sent_event(history: &[AuditEvent], letter: Letter) -> Option<&AuditEvent> {
+    let letter_name = serde_json::to_value(letter).ok()?;
+    history
         .iter()
-        .find(|deed| deed.action == "letter" && deed.details.get("letter") == Some(&word))
+        .find(|event| event.action == "letter" && event.details.get("letter") == Some(&letter_name))
 }
 
 /// Returns when the extension notice was sent, or `now` if it has not been sent yet.
 #[must_use]
-pub fn told_of_extension(deeds: &[AuditEvent], now: Timestamp) -> Timestamp {
-    sent(deeds, Letter::Extension).map_or(now, |deed| deed.at)
+pub fn extension_notice_time(history: &[AuditEvent], now: Timestamp) -> Timestamp {
+    find_sent_event(history, Letter::Extension).map_or(now, |event| event.at)
 }
 
-fn opening(view: &RequestView) -> String {
-    let asked = match view.kind {
+fn opening_sentence(view: &RequestView) -> String {
+    let purpose = match view.kind {
         PrivacyRequestKind::Deletion => "to delete your personal data",
         PrivacyRequestKind::Access => "for a copy of your personal data",
         PrivacyRequestKind::Correction => "to correct your personal data",
         PrivacyRequestKind::OptOut => "to stop selling or sharing your personal data",
     };
-    format!("On {}, you asked us {asked}.", written(received(view)))
+    format!("On {}, you asked us {purpose}.", format_long_date(receipt_date(view)))
 }
 
-fn refusal(view: &RequestView, reason: &str, section: Option<&str>) -> String {
-    let why = match (reason, section) {
+fn denial_body(view: &RequestView, reason: &str, section: Option<&str>) -> String {
+    let explanation = match (reason, section) {
         ("not-verifiable", _) => "we could not verify your identity. We require verification to protect your personal data".to_owned(),
         ("not-the-person", _) => "the information you provided does not match the person whom the data is about".to_owned(),
         ("exempt", Some(section)) => format!("a legal exemption applies: {section}"),
         _ => REASON_PLACEHOLDER.to_owned(),
     };
     format!(
-        "We have denied your request because {why}.\n\n{}\n\n{}",
-        remedies::APPEAL,
-        remedies::complaint(&view.regimes)
+        "We have denied your request because {explanation}.\n\n{}\n\n{}",
+        remedies::APPEAL_PARAGRAPH,
+        remedies::complaint_sentence(&view.regimes)
     )
 }
 
-fn answer(view: &RequestView, now: Timestamp) -> Option<Draft> {
+fn final_response_draft(view: &RequestView, now: Timestamp) -> Option<LetterDraft> {
     let kind = view.kind.to_string();
     let (name, result) = match (view.state, view.kind) {
         (RequestState::NobodyFound, _) => (
@@ -182,7 +182,7 @@ fn answer(view: &RequestView, now: Timestamp) -> Option<Draft> {
              another email address, phone number or account number, please send it to us and we will search again."
                 .to_owned(),
         ),
-        (RequestState::Closed, PrivacyRequestKind::Deletion) => (&*kind, deleted(view)),
+        (RequestState::Closed, PrivacyRequestKind::Deletion) => (&*kind, deletion_body(view)),
         (RequestState::Closed, PrivacyRequestKind::Access) => (
             &*kind,
             "We have provided you with a copy of your personal data.".to_owned(),
@@ -203,78 +203,78 @@ fn answer(view: &RequestView, now: Timestamp) -> Option<Draft> {
         ),
         _ => return None,
     };
-    let omitted = omitted(view);
+    let omitted = format_omissions(view);
     let mut paragraphs = vec![result];
     if let Some(list) = &omitted {
         paragraphs.push(format!(
             "Our response does not include the following:\n{list}"
         ));
     }
-    let is_partial = omitted.is_some() || (view.kind == PrivacyRequestKind::Deletion && kept(view).is_some());
+    let is_partial = omitted.is_some() || (view.kind == PrivacyRequestKind::Deletion && retention_grounds(view).is_some());
     let is_appealable = is_partial || view.state == RequestState::NobodyFound;
     if is_appealable {
-        paragraphs.push(remedies::APPEAL.to_owned());
+        paragraphs.push(remedies::APPEAL_PARAGRAPH.to_owned());
     }
     // Article 15(1)(f) GDPR requires every response to an access request to mention the right to complain.
     if is_appealable || view.kind == PrivacyRequestKind::Access {
-        paragraphs.push(remedies::complaint(&view.regimes));
+        paragraphs.push(remedies::complaint_sentence(&view.regimes));
     }
     let body = paragraphs.join("\n\n");
-    let until = last_copies(view).map(|until| Fact::Day(day(view, until)));
-    Some(Draft {
+    let until = residue_expiry(view).map(|until| PlaceholderValue::Date(local_date(view, until)));
+    Some(LetterDraft {
         letter: Letter::Answer,
         title: "Final response",
-        text: text(view, &body),
-        names: vec![format!("answer-{name}")],
-        facts: facts(
+        text: default_text(view, &body),
+        template_names: vec![format!("answer-{name}")],
+        placeholders: build_placeholders(
             view,
             now,
             [
                 ("copies-until", until),
-                ("kept", kept(view).map(Fact::Text)),
-                ("omitted", omitted.map(Fact::Text)),
+                ("kept", retention_grounds(view).map(PlaceholderValue::Text)),
+                ("omitted", omitted.map(PlaceholderValue::Text)),
             ],
         ),
     })
 }
 
 /// Lists the data that the response to an access request omits, one item per line.
-fn omitted(view: &RequestView) -> Option<String> {
+fn format_omissions(view: &RequestView) -> Option<String> {
     let omissions = view.export_omissions();
     let lines: Vec<String> = omissions.iter().map(|o| format!("- {o}")).collect();
     (!lines.is_empty() && view.state != RequestState::Expired).then(|| lines.join("\n"))
 }
 
 /// Describes a completed deletion, including when residual copies expire and why data was retained.
-fn deleted(view: &RequestView) -> String {
+fn deletion_body(view: &RequestView) -> String {
     let mut text = "We have deleted your personal data.".to_owned();
-    if let Some(until) = last_copies(view) {
+    if let Some(until) = residue_expiry(view) {
         text.push_str(&format!(
             " It will be removed from our backups and other residual copies by {}.",
-            written(day(view, until))
+            format_long_date(local_date(view, until))
         ));
     }
-    if let Some(kept) = kept(view) {
+    if let Some(grounds) = retention_grounds(view) {
         text.push_str(&format!(
-            " We have retained some of your data on the following grounds: {kept}."
+            " We have retained some of your data on the following grounds: {grounds}."
         ));
     }
     text
 }
 
 /// Returns when the last residual copy of the data, such as a backup, expires.
-fn last_copies(view: &RequestView) -> Option<Timestamp> {
+fn residue_expiry(view: &RequestView) -> Option<Timestamp> {
     let outcomes = view.steps.iter().filter_map(|step| step.outcome.as_ref());
-    let last = outcomes.filter_map(|outcome| match outcome {
+    let expiries = outcomes.filter_map(|outcome| match outcome {
         FinalOutcome::Bounded { until } => Some(*until),
         _ => None,
     });
-    last.max()
+    expiries.max()
 }
 
 /// Returns whether the request was replaced by one with an identifier that it lacked.
 #[must_use]
-pub fn is_filed_anew(view: &RequestView) -> bool {
+pub fn is_resubmitted(view: &RequestView) -> bool {
     let mut steps = view.steps.iter();
     view.state.is_terminal()
         && steps.any(|step| {
@@ -284,7 +284,7 @@ pub fn is_filed_anew(view: &RequestView) -> bool {
 }
 
 /// Lists the legal provisions and the accepted omissions under which data was retained.
-fn kept(view: &RequestView) -> Option<String> {
+fn retention_grounds(view: &RequestView) -> Option<String> {
     let outcomes = view.steps.iter().filter_map(|step| step.outcome.as_ref());
     let sections = outcomes.filter_map(|outcome| match outcome {
         FinalOutcome::Excepted { section } => Some(section.as_str()),
@@ -292,31 +292,31 @@ fn kept(view: &RequestView) -> Option<String> {
     });
     let omissions = view.steps.iter().flat_map(|step| &step.omissions);
     let accepted = omissions.filter_map(|omission| omission.accepted.as_ref());
-    let knowingly = accepted.filter(|a| a.reason == "KeptKnowingly");
-    let reasons = knowingly.map(|a| a.because.as_deref().unwrap_or(REASON_PLACEHOLDER));
+    let intentional = accepted.filter(|a| a.reason == "KeptKnowingly");
+    let reasons = intentional.map(|a| a.because.as_deref().unwrap_or(REASON_PLACEHOLDER));
     let sections: BTreeSet<&str> = sections.chain(reasons).collect();
     (!sections.is_empty()).then(|| Vec::from_iter(sections).join("; "))
 }
 
-fn claim(view: &RequestView, extended: bool) -> Claim<'_> {
-    Claim {
+fn deadline_context(view: &RequestView, extended: bool) -> DeadlineContext<'_> {
+    DeadlineContext {
         kind: view.kind,
         regimes: &view.regimes,
-        received: view.received_at,
+        received_at: view.received_at,
         extended,
     }
 }
 
 /// Returns the date of `at` in the time zone of the request's governing law.
-fn day(view: &RequestView, at: Timestamp) -> Date {
-    claim(view, view.extended_to.is_some()).day_of(at, view.deadline())
+fn local_date(view: &RequestView, at: Timestamp) -> Date {
+    deadline_context(view, view.extended_to.is_some()).local_date(at, view.deadline())
 }
 
-fn received(view: &RequestView) -> Date {
-    claim(view, view.extended_to.is_some()).received_on()
+fn receipt_date(view: &RequestView) -> Date {
+    deadline_context(view, view.extended_to.is_some()).receipt_date()
 }
 
-fn written(day: Date) -> String {
+fn format_long_date(day: Date) -> String {
     day.strftime("%B %-d, %Y").to_string()
 }
 
@@ -325,49 +325,49 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn view(more: &Value) -> RequestView {
+    fn request_view(overrides: &Value) -> RequestView {
         let mut view = json!({
             "id": "019b2f0e-6c3a-7d10-8a55-2f7f6a1f3c11", "kind": "deletion", "regimes": ["eu-gdpr"], "channel": "api",
             "state": "open", "received_at": "2026-12-01T10:00:00Z", "answer_by": "2026-12-31T22:59:59Z", "steps": [],
         });
-        let more = more.as_object().unwrap().clone();
-        view.as_object_mut().unwrap().extend(more);
+        let overrides = overrides.as_object().unwrap().clone();
+        view.as_object_mut().unwrap().extend(overrides);
         serde_json::from_value(view).unwrap()
     }
 
-    fn texts(more: &Value) -> Vec<(Letter, String)> {
+    fn draft_texts(overrides: &Value) -> Vec<(Letter, String)> {
         let now = "2026-12-05T10:00:00Z".parse().unwrap();
-        let drafts = drafts(&view(more), now).into_iter();
-        let text = |draft: Draft| {
+        let drafts = available_drafts(&request_view(overrides), now).into_iter();
+        let text = |draft: LetterDraft| {
             // Each draft supplies every placeholder that a custom template may use.
-            let places = own::examples(draft.letter);
-            assert!(draft.facts.keys().eq(places.keys()), "{draft:?}");
+            let placeholders = own::example_placeholders(draft.letter);
+            assert!(draft.placeholders.keys().eq(placeholders.keys()), "{draft:?}");
             (draft.letter, draft.text)
         };
         drafts.map(text).collect()
     }
 
     #[test]
-    fn an_open_request_has_its_receipt_and_perhaps_an_extension() {
-        let all = texts(&json!({}));
-        assert_eq!(all[0].0, Letter::Receipt);
-        assert!(all[0].1.starts_with(
+    fn open_request_has_acknowledgment_and_extension_notice() {
+        let letters = draft_texts(&json!({}));
+        assert_eq!(letters[0].0, Letter::Receipt);
+        assert!(letters[0].1.starts_with(
             "Hello,\n\nOn December 1, 2026, you asked us to delete your personal data.\n\nWe have received your request and \
              will respond by December 31, 2026."
         ));
-        assert_eq!(all[1].0, Letter::Extension);
+        assert_eq!(letters[1].0, Letter::Extension);
     }
 
     #[test]
-    fn an_answer_says_what_is_kept_and_until_when() {
+    fn final_response_states_retained_data_and_residue_expiry() {
         let step = |outcome: Value| json!({"target": "a", "regions": ["here"], "state": "done", "attempts": 1, "failures": 0, "outcome": outcome});
         let steps = [
             json!({"outcome": "bounded", "until": "2027-01-05T00:00:00Z"}),
             json!({"outcome": "excepted", "section": "Art. 17(3)(b)"}),
         ];
-        let all = texts(&json!({"state": "closed", "steps": steps.map(step)}));
-        assert_eq!(all.len(), 1);
-        let text = &all[0].1;
+        let letters = draft_texts(&json!({"state": "closed", "steps": steps.map(step)}));
+        assert_eq!(letters.len(), 1);
+        let text = &letters[0].1;
         assert!(
             text.contains("from our backups and other residual copies by January 5, 2027"),
             "{text}"
@@ -376,8 +376,8 @@ mod tests {
     }
 
     #[test]
-    fn only_an_adverse_response_explains_how_to_appeal() {
-        let text = |more: Value| texts(&more).remove(0).1;
+    fn only_adverse_response_explains_how_to_appeal() {
+        let text = |overrides: Value| draft_texts(&overrides).remove(0).1;
         let no_match = text(json!({"state": "nobody-found", "regimes": ["us-va"]}));
         assert!(no_match.contains("To appeal, reply"), "{no_match}");
         assert!(no_match.contains("attorney general"), "{no_match}");
@@ -389,8 +389,8 @@ mod tests {
     }
 
     #[test]
-    fn an_extension_notice_gives_the_recorded_reason() {
-        let notice = |more: Value| texts(&more).remove(1).1;
+    fn extension_notice_gives_recorded_reason() {
+        let notice = |overrides: Value| draft_texts(&overrides).remove(1).1;
         assert!(!notice(json!({})).contains('['));
         let extended = |reason: &str| {
             notice(json!({"extended_to": "2027-03-01T21:59:59Z", "extension_reason": reason}))
@@ -400,61 +400,61 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_says_why() {
+    fn denial_notice_gives_reason() {
         let decision = json!({
             "by": "ben", "at": "2026-12-04T00:00:00Z", "outcome": "refused", "reason": "exempt", "section": "Art. 12(5)",
         });
-        let all = texts(&json!({"state": "withdrawn", "decision": decision}));
-        assert_eq!(all.len(), 1);
+        let letters = draft_texts(&json!({"state": "withdrawn", "decision": decision}));
+        assert_eq!(letters.len(), 1);
         assert!(
-            all[0]
+            letters[0]
                 .1
                 .contains("a legal exemption applies: Art. 12(5).\n\nIf you disagree"),
             "{}",
-            all[0].1
+            letters[0].1
         );
         // A withdrawn request needs no response.
-        assert_eq!(texts(&json!({"state": "withdrawn"})), []);
+        assert_eq!(draft_texts(&json!({"state": "withdrawn"})), []);
     }
 
-    fn done(more: &Value) -> Value {
+    fn closed_request(overrides: &Value) -> Value {
         let mut step = json!({"target": "a", "regions": ["here"], "state": "done", "attempts": 1, "failures": 0});
-        let more = more.as_object().unwrap().clone();
-        step.as_object_mut().unwrap().extend(more);
+        let overrides = overrides.as_object().unwrap().clone();
+        step.as_object_mut().unwrap().extend(overrides);
         json!({"state": "closed", "steps": [step]})
     }
 
     #[test]
-    fn an_answer_says_what_is_kept_knowingly() {
+    fn final_response_states_intentionally_retained_data() {
         let accepted = json!({"reason": "KeptKnowingly", "because": "tax law, ten years"});
-        let all = texts(&done(
+        let letters = draft_texts(&closed_request(
             &json!({"omissions": [{"about": "orders", "accepted": accepted}]}),
         ));
-        assert!(all[0].1.contains("tax law, ten years"), "{}", all[0].1);
+        assert!(letters[0].1.contains("tax law, ten years"), "{}", letters[0].1);
     }
 
     #[test]
-    fn an_access_letter_lists_omitted_data() {
+    fn access_response_lists_omitted_data() {
         let accepted = json!({"reason": "KeptKnowingly", "because": "tax law, ten years"});
         let mut request =
-            done(&json!({"omissions": [{"about": "subscriber", "accepted": accepted}]}));
+            closed_request(&json!({"omissions": [{"about": "subscriber", "accepted": accepted}]}));
         request["kind"] = json!("access");
         for state in ["closed", "nobody-found"] {
             request["state"] = json!(state);
-            let text = &texts(&request)[0].1;
+            let text = &draft_texts(&request)[0].1;
             let expected = "does not include the following:\n- subscriber (a): not searched. Reason: tax law, ten years\n";
             assert!(text.contains(expected), "{text}");
         }
         request["steps"] = json!([]);
-        assert!(!texts(&request)[0].1.contains("does not include"));
+        assert!(!draft_texts(&request)[0].1.contains("does not include"));
     }
 
     /// The letter would confirm a deletion while the replacement request is still in progress.
     #[test]
-    fn who_was_filed_again_gets_no_answer_from_the_first_request() {
-        assert_eq!(texts(&done(&json!({}))).len(), 1);
+    fn replaced_request_has_no_final_response() {
+        assert_eq!(draft_texts(&closed_request(&json!({}))).len(), 1);
         assert_eq!(
-            texts(&done(&json!({"evidence": {"reason": "filed-anew"}}))),
+            draft_texts(&closed_request(&json!({"evidence": {"reason": "filed-anew"}}))),
             []
         );
     }
@@ -462,8 +462,8 @@ mod tests {
     /// A request that is submitted with only a date counts from the end of that day, in the time
     /// zone where it ends last.
     #[test]
-    fn a_letter_names_the_day_that_was_written_down() {
-        let all = texts(&json!({"received_at": "2026-12-02T03:59:59Z"}));
-        assert!(all[0].1.contains("On December 1, 2026"), "{}", all[0].1);
+    fn letter_uses_entered_date_of_receipt() {
+        let letters = draft_texts(&json!({"received_at": "2026-12-02T03:59:59Z"}));
+        assert!(letters[0].1.contains("On December 1, 2026"), "{}", letters[0].1);
     }
 }

@@ -22,7 +22,7 @@ use tokio::sync::watch;
 
 use crate::state::Desk;
 
-const SECONDS: [f64; 9] = [0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0];
+const LATENCY_BUCKETS_SECONDS: [f64; 9] = [0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0];
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct PageLabels {
@@ -30,56 +30,56 @@ struct PageLabels {
 }
 
 #[derive(Debug)]
-pub struct Metrics {
-    pages: Family<PageLabels, Histogram>,
-    stopped: Counter,
+pub struct DeskMetrics {
+    page_latency: Family<PageLabels, Histogram>,
+    blocked_lookups: Counter,
     registry: Registry,
 }
 
-impl Default for Metrics {
+impl Default for DeskMetrics {
     fn default() -> Self {
-        let pages: Family<PageLabels, Histogram> =
-            Family::new_with_constructor(|| Histogram::new(SECONDS));
+        let page_latency: Family<PageLabels, Histogram> =
+            Family::new_with_constructor(|| Histogram::new(LATENCY_BUCKETS_SECONDS));
         let mut registry = Registry::with_prefix("rights");
         registry.register_with_unit(
             "desk_page",
             "Latency of HTTP requests to the desk, by result: shown (2xx and 3xx), refused (4xx) or failed (5xx)",
             Unit::Seconds,
-            pages.clone(),
+            page_latency.clone(),
         );
-        let stopped = Counter::default();
+        let blocked_lookups = Counter::default();
         registry.register(
             "desk_stopped_looks",
             "Data subject lookups that were blocked because the user reached the limit of 500 per hour",
-            stopped.clone(),
+            blocked_lookups.clone(),
         );
         Self {
-            pages,
-            stopped,
+            page_latency,
+            blocked_lookups,
             registry,
         }
     }
 }
 
-impl Metrics {
+impl DeskMetrics {
     /// Records the status and latency of a response.
-    pub fn answered(&self, status: StatusCode, took: Duration) {
+    pub fn record_response(&self, status: StatusCode, latency: Duration) {
         let result = match status.as_u16() {
             500.. => "failed",
             400.. => "refused",
             _ => "shown",
         };
-        let pages = self.pages.get_or_create(&PageLabels { result });
-        pages.observe(took.as_secs_f64());
+        let page_latency = self.page_latency.get_or_create(&PageLabels { result });
+        page_latency.observe(latency.as_secs_f64());
         // Only the lookup limit responds with 429.
         if status == StatusCode::TOO_MANY_REQUESTS {
-            self.stopped.inc();
+            self.blocked_lookups.inc();
         }
     }
 
     /// Encodes all metrics in the OpenMetrics text format.
     #[must_use]
-    pub fn text(&self) -> String {
+    pub fn encode_text(&self) -> String {
         let mut text = String::new();
         // Writing to a `String` cannot fail.
         let _ = encode(&mut text, &self.registry);
@@ -89,35 +89,35 @@ impl Metrics {
 
 /// The state of the probe and metrics handlers.
 #[derive(Clone)]
-pub struct View {
+pub struct ProbeState {
     pub desk: Arc<Desk>,
-    pub metrics: Arc<Metrics>,
+    pub metrics: Arc<DeskMetrics>,
     /// The server's shutdown phase.
     pub phase: watch::Receiver<ServerPhase>,
 }
 
 /// Returns the routes for probes and metrics. They are served over plain HTTP and expose no
 /// sensitive data.
-pub fn router(view: View) -> Router {
+pub fn router(state: ProbeState) -> Router {
     Router::new()
         .route("/livez", get(async || "alive\n"))
         .route("/readyz", get(readyz))
         .route(
             "/metrics",
-            get(async |State(view): State<View>| telemetry::metrics_response(view.metrics.text())),
+            get(async |State(state): State<ProbeState>| telemetry::metrics_response(state.metrics.encode_text())),
         )
-        .with_state(view)
+        .with_state(state)
 }
 
-async fn readyz(State(view): State<View>) -> (StatusCode, &'static str) {
-    let away = StatusCode::SERVICE_UNAVAILABLE;
-    if *view.phase.borrow() != ServerPhase::Serving {
-        (away, "shutting down\n")
-    } else if view.desk.is_ready() {
+async fn readyz(State(state): State<ProbeState>) -> (StatusCode, &'static str) {
+    let unavailable = StatusCode::SERVICE_UNAVAILABLE;
+    if *state.phase.borrow() != ServerPhase::Serving {
+        (unavailable, "shutting down\n")
+    } else if state.desk.is_ready() {
         (StatusCode::OK, "ready\n")
     } else {
         (
-            away,
+            unavailable,
             "not connected to the ledger yet: check that the ledger store is running and that its primary has created the \
              ledger database\n",
         )
@@ -129,13 +129,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pages_are_told_apart_by_what_came_of_them_and_every_metric_is_documented() {
-        let metrics = Metrics::default();
+    fn labels_responses_by_result_and_documents_every_metric() {
+        let metrics = DeskMetrics::default();
         for status in [200, 304, 303, 403, 404, 429, 503] {
             let status = StatusCode::from_u16(status).unwrap();
-            metrics.answered(status, Duration::from_millis(20));
+            metrics.record_response(status, Duration::from_millis(20));
         }
-        let text = metrics.text();
+        let text = metrics.encode_text();
         for line in [
             r#"rights_desk_page_seconds_count{result="shown"} 3"#,
             r#"rights_desk_page_seconds_count{result="refused"} 3"#,

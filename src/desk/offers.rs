@@ -9,15 +9,15 @@ use domicile_ledger::model::{Evidence, PrivacyRequestKind, RequestState};
 use domicile_ledger::{RequestView, StepState, StepView};
 use jiff::Timestamp;
 
-use crate::dates::Claim;
-use crate::letters::told_of_extension;
+use crate::dates::DeadlineContext;
+use crate::letters::extension_notice_time;
 use crate::visitor::Permissions;
 
 /// A button that closes a request that is waiting for a user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct End {
+pub struct CloseAction {
     /// The last path segment of the form's URL.
-    pub deed: &'static str,
+    pub action: &'static str,
     /// The outcome to record in the audit log. Empty if the request's state implies it.
     pub outcome: &'static str,
     /// The button label.
@@ -26,10 +26,10 @@ pub struct End {
 
 /// The actions that the request page offers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Offers {
+pub struct AvailableActions {
     pub approve: bool,
-    pub copy: bool,
-    pub ends: Vec<End>,
+    pub download_export: bool,
+    pub close: Vec<CloseAction>,
     /// Submit a replacement request with the identifier that a target needs.
     pub resubmit: bool,
     /// Mark the request as replaced by another one.
@@ -43,25 +43,25 @@ pub struct Offers {
     pub refuse: bool,
 }
 
-impl Offers {
+impl AvailableActions {
     /// Returns the actions that are available to a user with these permissions.
     #[must_use]
-    pub fn of(case: &RequestDetails, work: Option<TaskKind>, may: Permissions, now: Timestamp) -> Self {
-        let view = &case.view;
+    pub fn new(details: &RequestDetails, task: Option<TaskKind>, permissions: Permissions, now: Timestamp) -> Self {
+        let view = &details.view;
         if view.state.is_terminal() {
             return Self::default();
         }
-        let untouched = is_untouched(view);
+        let untouched = has_erased_nothing(view);
         Self {
-            approve: may.approve && work == Some(TaskKind::Approve),
-            copy: may.fetch && work == Some(TaskKind::DeliverExport),
-            ends: ends(view.kind, work, may),
-            resubmit: may.create && work == Some(TaskKind::Resubmit),
-            supersede: may.update && work == Some(TaskKind::Resubmit),
-            retry: retry(view, work).filter(|_| may.update),
-            extend: extension(case, now).filter(|_| may.update),
-            withdraw: may.update && untouched,
-            refuse: may.approve && untouched,
+            approve: permissions.approve && task == Some(TaskKind::Approve),
+            download_export: permissions.fetch && task == Some(TaskKind::DeliverExport),
+            close: close_actions(view.kind, task, permissions),
+            resubmit: permissions.create && task == Some(TaskKind::Resubmit),
+            supersede: permissions.update && task == Some(TaskKind::Resubmit),
+            retry: retry_label(view, task).filter(|_| permissions.update),
+            extend: extended_due_date(details, now).filter(|_| permissions.update),
+            withdraw: permissions.update && untouched,
+            refuse: permissions.approve && untouched,
         }
     }
 
@@ -71,56 +71,56 @@ impl Offers {
     }
 }
 
-fn ends(kind: PrivacyRequestKind, work: Option<TaskKind>, may: Permissions) -> Vec<End> {
-    let end = |outcome, label| End {
-        deed: "close",
+fn close_actions(kind: PrivacyRequestKind, task: Option<TaskKind>, permissions: Permissions) -> Vec<CloseAction> {
+    let close = |outcome, label| CloseAction {
+        action: "close",
         outcome,
         label,
     };
-    match work {
-        Some(TaskKind::ReviewNoMatch) if may.update => vec![end("", "Close as no match")],
-        Some(TaskKind::ExecuteManually) if may.update => vec![
+    match task {
+        Some(TaskKind::ReviewNoMatch) if permissions.update => vec![close("", "Close as no match")],
+        Some(TaskKind::ExecuteManually) if permissions.update => vec![
             match kind {
-                PrivacyRequestKind::OptOut => end("done", "Mark opt-out as completed"),
-                _ => end("done", "Mark correction as completed"),
+                PrivacyRequestKind::OptOut => close("done", "Mark opt-out as completed"),
+                _ => close("done", "Mark correction as completed"),
             },
-            end("nobody-found", "Close as no match"),
+            close("nobody-found", "Close as no match"),
         ],
-        Some(TaskKind::DeliverExport) if may.fetch => vec![End {
-            deed: "hand-over",
-            ..end("", "Mark export as delivered")
+        Some(TaskKind::DeliverExport) if permissions.fetch => vec![CloseAction {
+            action: "hand-over",
+            ..close("", "Mark export as delivered")
         }],
         _ => Vec::new(),
     }
 }
 
-fn retry(view: &RequestView, work: Option<TaskKind>) -> Option<&'static str> {
-    let waits = |step: &StepView| step.state == StepState::Waiting && !step.settling;
-    match work {
+fn retry_label(view: &RequestView, task: Option<TaskKind>) -> Option<&'static str> {
+    let is_waiting = |step: &StepView| step.state == StepState::Waiting && !step.settling;
+    match task {
         Some(TaskKind::ReviewNoMatch) => Some("Search all systems again"),
-        _ if view.state == RequestState::Open && view.steps.iter().any(waits) => Some("Retry now"),
+        _ if view.state == RequestState::Open && view.steps.iter().any(is_waiting) => Some("Retry now"),
         _ => None,
     }
 }
 
 /// Returns the formatted deadline after an extension, or `None` if the deadline cannot be extended.
-fn extension(case: &RequestDetails, now: Timestamp) -> Option<String> {
-    let (view, told) = (&case.view, told_of_extension(&case.history, now));
+fn extended_due_date(details: &RequestDetails, now: Timestamp) -> Option<String> {
+    let (view, notified_at) = (&details.view, extension_notice_time(&details.history, now));
     if view.extended_to.is_some() {
         return None;
     }
-    let to = extended_deadline(view, told, told).ok()?;
-    let claim = Claim {
+    let new_deadline = extended_deadline(view, notified_at, notified_at).ok()?;
+    let context = DeadlineContext {
         kind: view.kind,
         regimes: &view.regimes,
-        received: view.received_at,
+        received_at: view.received_at,
         extended: true,
     };
-    Some(claim.due(to, now).day)
+    Some(context.due_date(new_deadline, now).day)
 }
 
 /// Returns whether no data has been erased yet, as far as `view` shows.
-fn is_untouched(view: &RequestView) -> bool {
+fn has_erased_nothing(view: &RequestView) -> bool {
     let untouched = |step: &StepView| match step.state {
         StepState::Leased => false,
         StepState::Done => {
@@ -140,19 +140,19 @@ mod tests {
     /// The law requires only that the notice is sent in time, and the audit log shows when it was
     /// sent.
     #[test]
-    fn who_was_told_in_time_can_be_extended_afterwards() {
-        let offered = |deeds: Value| {
-            let case = json!({
+    fn allows_late_extension_if_notice_was_sent_in_time() {
+        let can_extend = |history: Value| {
+            let details = json!({
                 "id": "019b2f0e-6c3a-7d10-8a55-2f7f6a1f3c11", "kind": "deletion", "regimes": ["eu-gdpr"], "channel": "api", "state": "open",
-                "received_at": "2026-11-02T10:00:00Z", "answer_by": "2026-12-02T21:59:59Z", "steps": [], "deeds": deeds, "last_entry": 0,
+                "received_at": "2026-11-02T10:00:00Z", "answer_by": "2026-12-02T21:59:59Z", "steps": [], "deeds": history, "last_entry": 0,
             });
             let now = "2026-12-10T10:00:00Z".parse().unwrap();
-            extension(&serde_json::from_value(case).unwrap(), now).is_some()
+            extended_due_date(&serde_json::from_value(details).unwrap(), now).is_some()
         };
-        let told =
+        let notice_at =
             |at: &str| json!([{ "at": at, "act": "letter", "details": { "letter": "extension" } }]);
-        assert!(offered(told("2026-11-20T10:00:00Z")));
-        assert!(!offered(told("2026-12-09T10:00:00Z")));
-        assert!(!offered(json!([])));
+        assert!(can_extend(notice_at("2026-11-20T10:00:00Z")));
+        assert!(!can_extend(notice_at("2026-12-09T10:00:00Z")));
+        assert!(!can_extend(json!([])));
     }
 }

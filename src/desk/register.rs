@@ -6,7 +6,7 @@
 use domicile_ledger::figures::{Disposition, RegisterEntry};
 use jiff::Timestamp;
 
-use crate::dates::Claim;
+use crate::dates::DeadlineContext;
 use crate::legacy_text::Labels;
 use crate::words;
 
@@ -32,45 +32,45 @@ pub const COLUMNS: [&str; 17] = [
 ];
 
 #[must_use]
-pub fn claim(request: &RegisterEntry) -> Claim<'_> {
-    Claim {
+pub fn deadline_context(request: &RegisterEntry) -> DeadlineContext<'_> {
+    DeadlineContext {
         kind: request.kind,
         regimes: &request.regimes,
-        received: request.received_at,
+        received_at: request.received_at,
         extended: request.extension_reason.is_some(),
     }
 }
 
 #[must_use]
-pub fn row(request: &RegisterEntry, labels: Labels) -> [String; COLUMNS.len()] {
-    let laws = request.regimes.iter().map(|id| words::law(id));
+pub fn register_row(request: &RegisterEntry, labels: Labels) -> [String; COLUMNS.len()] {
+    let laws = request.regimes.iter().map(|id| words::law_title(id));
     let laws: Vec<String> = laws.collect();
     let extension = request.extension_reason.as_ref();
-    let claim = claim(request);
-    let received_at = (!claim.is_received_by_day()).then_some(request.received_at);
+    let context = deadline_context(request);
+    let received_at = (!context.is_received_by_day()).then_some(request.received_at);
     [
         request.id.to_string(),
-        claim.received_on().to_string(),
+        context.receipt_date().to_string(),
         labels.channel(request.channel).to_owned(),
         labels.kind(request.kind),
         laws.join("; "),
-        claim.day_of(request.deadline, request.deadline).to_string(),
+        context.local_date(request.deadline, request.deadline).to_string(),
         extension.map(|r| r.replace('-', " ")).unwrap_or_default(),
-        request.closed_at.map(time).unwrap_or_default(),
+        request.closed_at.map(format_csv_time).unwrap_or_default(),
         labels.outcome(request.disposition).to_owned(),
-        why(request, labels).to_owned(),
+        denial_reason(request, labels).to_owned(),
         request.grounds.join("; "),
         request.days.map(|d| d.to_string()).unwrap_or_default(),
         if request.late { "late" } else { "" }.to_owned(),
         request.systems.join("; "),
-        request.responded_at.map(time).unwrap_or_default(),
-        received_at.map(time).unwrap_or_default(),
-        time(request.deadline),
+        request.responded_at.map(format_csv_time).unwrap_or_default(),
+        received_at.map(format_csv_time).unwrap_or_default(),
+        format_csv_time(request.deadline),
     ]
 }
 
 /// Returns an empty string unless the request was denied.
-fn why(request: &RegisterEntry, labels: Labels) -> &str {
+fn denial_reason(request: &RegisterEntry, labels: Labels) -> &str {
     match request.disposition {
         Disposition::Refused => labels.reason(request.reason.as_deref().unwrap_or_default()),
         _ => "",
@@ -78,6 +78,6 @@ fn why(request: &RegisterEntry, labels: Labels) -> &str {
 }
 
 /// Uses a format that all spreadsheet applications recognize.
-fn time(at: Timestamp) -> String {
+fn format_csv_time(at: Timestamp) -> String {
     at.strftime("%Y-%m-%d %H:%M").to_string()
 }

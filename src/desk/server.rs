@@ -20,24 +20,24 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::front::{Names, guarded};
-use crate::metrics::{self, Metrics, View};
+use crate::front::{AllowedHosts, with_security_layer};
+use crate::metrics::{self, DeskMetrics, ProbeState};
 use crate::pages;
 use crate::settings::Args;
 use crate::sign_in::{SignIn, SignInConfig};
 use crate::state::Desk;
 
 /// Each visible page polls every few seconds, and each browser opens several connections.
-const PAGES: ConnectionLimits = ConnectionLimits {
+const HTTPS_LIMITS: ConnectionLimits = ConnectionLimits {
     max_connections: 1_024,
     max_age: Duration::from_secs(300),
 };
-const PROBES: ConnectionLimits = ConnectionLimits {
+const PROBE_LIMITS: ConnectionLimits = ConnectionLimits {
     max_connections: 32,
     max_age: Duration::from_secs(60),
 };
 /// How long shutdown waits for in-flight requests.
-const FINISH: Duration = Duration::from_secs(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs until `stop` is canceled and in-flight requests have finished. Fails if the configuration,
 /// the certificates or a listen address is unavailable.
@@ -56,9 +56,9 @@ pub async fn run_with(
     args: Args,
     client: Client,
     stop: CancellationToken,
-    listening: impl FnOnce(ListenAddresses),
+    on_listening: impl FnOnce(ListenAddresses),
 ) -> anyhow::Result<()> {
-    let settings = Arc::new(args.read()?);
+    let settings = Arc::new(args.load_settings()?);
     let workflow = &settings.workflow;
     set_process_field("namespace", &workflow.namespace);
     set_process_field("workflow", &workflow.name);
@@ -74,68 +74,68 @@ pub async fn run_with(
             audiences: args.audiences.clone(),
         },
         desk: settings.desk.clone(),
-        secrets: args.desk.clone(),
-        cookie_keys: args.cookie_keys.clone(),
+        secrets_dir: args.desk.clone(),
+        cookie_keys_dir: args.cookie_keys.clone(),
     })?);
     let desk = Desk::new(workflow, &args.tls, &args.keys, sign_in.clone())?;
-    let desk = desk.closing(args.no_new_requests);
-    let desk = desk.second_person(&settings.desk.second_person);
+    let desk = desk.with_new_requests_rejected(args.no_new_requests);
+    let desk = desk.with_two_person_approval(&settings.desk.second_person);
     let desk = desk.with_identifier_labels(settings.desk.identifier_labels.clone());
-    let desk = Arc::new(desk.with_letters(&args.letters));
-    let tls = tls::load_and_watch(args.certificates(&settings))?;
-    let names = Names {
+    let desk = Arc::new(desk.with_letters_dir(&args.letters));
+    let tls = tls::load_and_watch(args.tls_files(&settings))?;
+    let hosts = AllowedHosts {
         origin: settings.desk.origin().map(str::to_owned),
-        is_at: Arc::new(move |host| settings.is_at(host)),
+        is_allowed: Arc::new(move |host| settings.is_allowed_host(host)),
     };
-    let metrics = Arc::new(Metrics::default());
+    let metrics = Arc::new(DeskMetrics::default());
     let app = sign_in.attach(pages::router(desk.clone()));
 
     let (https, http) = (bind(args.https).await?, bind(args.http).await?);
-    listening(ListenAddresses {
+    on_listening(ListenAddresses {
         https: https.local_addr()?,
         http: http.local_addr()?,
     });
     let (phase_tx, phase) = watch::channel(ServerPhase::Serving);
     // The probe server runs until the process exits, so that probes can observe the shutdown.
-    let (_probing, forever) = watch::channel(ServerPhase::Serving);
+    let (_probe_phase_tx, probe_phase) = watch::channel(ServerPhase::Serving);
     let probes = HttpServer {
         listener: http,
         tls: None,
-        app: metrics::router(View {
+        app: metrics::router(ProbeState {
             desk: desk.clone(),
             metrics: metrics.clone(),
             phase: phase.clone(),
         }),
-        limits: PROBES,
-        phase: forever,
+        limits: PROBE_LIMITS,
+        phase: probe_phase,
         metrics: None,
     };
     let server = HttpServer {
         listener: https,
         tls: Some(tls),
-        app: guarded(app, names, metrics),
-        limits: PAGES,
+        app: with_security_layer(app, hosts, metrics),
+        limits: HTTPS_LIMITS,
         phase,
         metrics: None,
     };
-    let mut beside = JoinSet::new();
-    beside.spawn(probes.run());
-    beside.spawn(async move { desk.follow().await });
-    let mut serving = tokio::spawn(server.run());
+    let mut background_tasks = JoinSet::new();
+    background_tasks.spawn(probes.run());
+    background_tasks.spawn(async move { desk.run_background_tasks().await });
+    let mut server_task = tokio::spawn(server.run());
     info!("desk started");
 
     tokio::select! {
         () = stop.cancelled() => {}
-        _ = &mut serving => anyhow::bail!("the HTTPS server stopped unexpectedly"),
+        _ = &mut server_task => anyhow::bail!("the HTTPS server stopped unexpectedly"),
     }
     info!("shutting down: readiness probe now fails");
     phase_tx.send_replace(ServerPhase::Draining);
     // Keep serving until load balancers have removed this pod.
     sleep(Duration::from_secs(args.leave_seconds)).await;
     phase_tx.send_replace(ServerPhase::Closing);
-    if timeout(FINISH, &mut serving).await.is_err() {
+    if timeout(DRAIN_TIMEOUT, &mut server_task).await.is_err() {
         warn!("timed out waiting for in-flight HTTP requests during shutdown");
-        serving.abort();
+        server_task.abort();
     }
     Ok(())
 }

@@ -64,7 +64,7 @@ pub struct Args {
 
 /// The contents of the configuration files.
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct DeskSettings {
     /// The workflow's name, ledger and targets.
     pub workflow: Workflow,
     /// `spec.desk` of the RightsWorkflow.
@@ -73,11 +73,11 @@ pub struct Settings {
 
 impl Args {
     /// Reads the configuration files. Fails if one is missing or invalid.
-    pub fn read(&self) -> anyhow::Result<Settings> {
+    pub fn load_settings(&self) -> anyhow::Result<DeskSettings> {
         let path = self.desk.join(files::SPEC);
         let text = std::fs::read_to_string(&path);
         let text = text.with_context(|| format!("failed to read {}", path.display()))?;
-        Ok(Settings {
+        Ok(DeskSettings {
             workflow: workflow_file::read(&self.config)?,
             desk: serde_json::from_str(&text).with_context(|| {
                 format!(
@@ -91,9 +91,9 @@ impl Args {
     /// Returns the serving certificates: an optional one for the host in `spec.desk.url`, and one
     /// for all other names.
     #[must_use]
-    pub fn certificates(&self, settings: &Settings) -> TlsFiles {
-        let own = settings.desk.certificate_from.as_ref();
-        let host = own.and_then(|_| settings.host());
+    pub fn tls_files(&self, settings: &DeskSettings) -> TlsFiles {
+        let custom_certificate = settings.desk.certificate_from.as_ref();
+        let host = custom_certificate.and_then(|_| settings.host());
         TlsFiles {
             serving_dir: self.serving.clone(),
             client_ca: None,
@@ -102,7 +102,7 @@ impl Args {
     }
 }
 
-impl Settings {
+impl DeskSettings {
     /// Returns the host name in `spec.desk.url`.
     #[must_use]
     pub fn host(&self) -> Option<&str> {
@@ -113,15 +113,15 @@ impl Settings {
     /// Returns whether a `Host` header value names the desk: the host in `spec.desk.url`, or a DNS
     /// name of its Service.
     #[must_use]
-    pub fn is_at(&self, host: &str) -> bool {
+    pub fn is_allowed_host(&self, host: &str) -> bool {
         let host = without_port(host).to_ascii_lowercase();
         let service = desk_service(&self.workflow.name);
         let Some(rest) = host.strip_prefix(&service) else {
             return self.host() == Some(&host);
         };
         let namespace = &self.workflow.namespace;
-        let forms = ["", ".svc", ".svc.cluster.local"].map(|end| format!(".{namespace}{end}"));
-        rest.is_empty() || forms.iter().any(|form| form == rest) || self.host() == Some(&host)
+        let suffixes = ["", ".svc", ".svc.cluster.local"].map(|domain| format!(".{namespace}{domain}"));
+        rest.is_empty() || suffixes.iter().any(|suffix| suffix == rest) || self.host() == Some(&host)
     }
 }
 
@@ -136,13 +136,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_desk_knows_its_own_names() {
+    fn allows_only_configured_host_and_service_names() {
         let workflow = json!({
             "name": "consumers", "namespace": "records", "regimes": [], "identifiers": [], "promptnessSeconds": 1,
             "closedRequestsMonths": 1, "ledger": {"hosts": ["a"], "port": 1, "name": "a"}, "targets": [],
         });
         let desk = json!({"url": "https://privacy.example.com:8443/"});
-        let settings = Settings {
+        let settings = DeskSettings {
             workflow: serde_json::from_value(workflow).unwrap(),
             desk: serde_json::from_value(desk).unwrap(),
         };
@@ -155,7 +155,7 @@ mod tests {
             "consumers-desk.records.svc:41234",
             "consumers-desk.records.svc.cluster.local",
         ] {
-            assert!(settings.is_at(host), "{host}");
+            assert!(settings.is_allowed_host(host), "{host}");
         }
         for host in [
             "",
@@ -164,7 +164,7 @@ mod tests {
             "consumers-desk.evil.example",
             "127.0.0.1:8443",
         ] {
-            assert!(!settings.is_at(host), "{host}");
+            assert!(!settings.is_allowed_host(host), "{host}");
         }
     }
 }

@@ -21,49 +21,49 @@ use tokio::sync::Semaphore;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use crate::visitor::Reception;
+use crate::visitor::Authenticator;
 use crate::words::IdentifierLabels;
 
 /// A page holds a connection for only a few milliseconds.
-const CONNECTIONS: usize = 4;
+const CONNECTIONS_PER_INSTANCE: usize = 4;
 /// How often the task list is read, so that it is cached before an outage.
-const REFRESH: Duration = Duration::from_secs(5);
+const CACHE_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// A cached task list that is older than this is not shown.
-const KEPT: Duration = Duration::from_secs(600);
+const MAX_CACHE_AGE: Duration = Duration::from_secs(600);
 /// A spreadsheet of 100,000 rows takes half of the desk's default memory.
-const TABLES: usize = 1;
-const ENTRIES: u16 = 200;
+const MAX_CONCURRENT_IMPORTS: usize = 1;
+const MAX_CACHED_TASKS: u16 = 200;
 
 /// The shared state of one workflow's desk.
 pub struct Desk {
     pub(crate) namespace: String,
-    pub(crate) workflow: String,
+    pub(crate) workflow_name: String,
     /// The names of the workflow's identifiers.
     pub(crate) identifiers: Vec<String>,
     pub(crate) identifier_labels: IdentifierLabels,
     /// The laws, identifiers and targets against which new requests are validated.
-    pub(crate) rules: Workflow,
+    pub(crate) workflow: Workflow,
     /// Set while the workflow is being deleted.
-    pub(crate) closing: bool,
+    pub(crate) rejects_new_requests: bool,
     /// Reads from any ledger instance that responds.
-    pub(crate) ledger: LedgerReader,
+    pub(crate) reader: LedgerReader,
     /// Connects to the ledger's primary.
-    pub(crate) writing: Ledger,
-    pub(crate) waker: WorkNotifier,
+    pub(crate) writer: Ledger,
+    pub(crate) notifier: WorkNotifier,
     /// The directory of the workflow's encryption keys. They are rarely needed, so they are read on
     /// each use.
-    pub(crate) keys: PathBuf,
+    pub(crate) keys_dir: PathBuf,
     /// The directory of the custom letter templates.
-    pub(crate) letters: PathBuf,
+    pub(crate) letters_dir: PathBuf,
     /// Limits concurrent export downloads, each of which takes a thread and a few MiB.
-    pub(crate) copies: Arc<Semaphore>,
+    pub(crate) export_permits: Arc<Semaphore>,
     /// Limits the spreadsheets that are being parsed or submitted.
-    pub(crate) tables: Arc<Semaphore>,
+    pub(crate) import_permits: Arc<Semaphore>,
     /// Serializes slow queries such as the yearly metrics. They take seconds on a large ledger and
     /// must not delay user actions.
-    pub(crate) counting: Semaphore,
-    pub(crate) reception: Arc<dyn Reception>,
-    last: Mutex<Option<ReadResult<TaskList>>>,
+    pub(crate) slow_query_permits: Semaphore,
+    pub(crate) authenticator: Arc<dyn Authenticator>,
+    cached_tasks: Mutex<Option<ReadResult<TaskList>>>,
 }
 
 impl Desk {
@@ -72,57 +72,57 @@ impl Desk {
     pub fn new(
         workflow: &Workflow,
         tls: &Path,
-        keys: &Path,
-        reception: Arc<dyn Reception>,
+        keys_dir: &Path,
+        authenticator: Arc<dyn Authenticator>,
     ) -> anyhow::Result<Self> {
         let user = role(&workflow.name, Role::Desk);
-        let ledger = LedgerReader::new(&workflow.ledger, &user, tls, CONNECTIONS, "domicile desk")?;
-        let writing = Ledger::new(&workflow.ledger, &user, tls, CONNECTIONS, "domicile desk")?;
+        let reader = LedgerReader::new(&workflow.ledger, &user, tls, CONNECTIONS_PER_INSTANCE, "domicile desk")?;
+        let writer = Ledger::new(&workflow.ledger, &user, tls, CONNECTIONS_PER_INSTANCE, "domicile desk")?;
         Ok(Self {
             namespace: workflow.namespace.clone(),
-            workflow: workflow.name.clone(),
+            workflow_name: workflow.name.clone(),
             identifiers: workflow.identifiers.clone(),
             identifier_labels: IdentifierLabels::default(),
-            rules: workflow.clone(),
-            closing: false,
-            ledger,
-            waker: writing.work_notifier(),
-            writing,
-            keys: keys.to_owned(),
-            letters: PathBuf::new(),
-            copies: Arc::new(Semaphore::new(MAX_CONCURRENT_DOWNLOADS)),
-            tables: Arc::new(Semaphore::new(TABLES)),
-            counting: Semaphore::new(1),
-            reception,
-            last: Mutex::default(),
+            workflow: workflow.clone(),
+            rejects_new_requests: false,
+            reader,
+            notifier: writer.work_notifier(),
+            writer,
+            keys_dir: keys_dir.to_owned(),
+            letters_dir: PathBuf::new(),
+            export_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_DOWNLOADS)),
+            import_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_IMPORTS)),
+            slow_query_permits: Semaphore::new(1),
+            authenticator,
+            cached_tasks: Mutex::default(),
         })
     }
 
     /// Sets whether new requests are rejected because the workflow is being deleted.
     #[must_use]
-    pub fn closing(self, closing: bool) -> Self {
-        Self { closing, ..self }
+    pub fn with_new_requests_rejected(self, rejects_new_requests: bool) -> Self {
+        Self { rejects_new_requests, ..self }
     }
 
     /// Sets the request types that their submitter may not approve.
     #[must_use]
-    pub fn second_person(mut self, kinds: &[RequestKind]) -> Self {
+    pub fn with_two_person_approval(mut self, kinds: &[RequestKind]) -> Self {
         // The desk's own spec stays current while an invalid workflow keeps its previous `workflow.json`.
-        self.rules.second_person = kinds.to_vec();
+        self.workflow.second_person = kinds.to_vec();
         self
     }
 
     /// Returns whether a user other than the submitter must approve such a request. An empty `laws`
     /// stands for all of the workflow's laws.
-    pub(crate) fn takes_another(&self, kind: PrivacyRequestKind, laws: &[Regime]) -> bool {
-        self.rules.requires_two_person_approval(kind, laws)
+    pub(crate) fn requires_two_person_approval(&self, kind: PrivacyRequestKind, laws: &[Regime]) -> bool {
+        self.workflow.requires_two_person_approval(kind, laws)
     }
 
     /// Sets the directory of the custom letter templates, which need not exist.
     #[must_use]
-    pub fn with_letters(self, letters: &Path) -> Self {
-        let letters = letters.to_owned();
-        Self { letters, ..self }
+    pub fn with_letters_dir(self, letters_dir: &Path) -> Self {
+        let letters_dir = letters_dir.to_owned();
+        Self { letters_dir, ..self }
     }
 
     /// Sets the display labels of identifiers, by name.
@@ -133,29 +133,29 @@ impl Desk {
     }
 
     /// Tracks the primary's LSN and refreshes the task cache. Never returns.
-    pub async fn follow(&self) {
-        tokio::join!(self.ledger.track_primary_lsn(), self.keep_reading());
+    pub async fn run_background_tasks(&self) {
+        tokio::join!(self.reader.track_primary_lsn(), self.refresh_task_cache());
     }
 
-    async fn keep_reading(&self) {
-        let mut answers = None;
+    async fn refresh_task_cache(&self) {
+        let mut was_reachable = None;
         loop {
-            let read = self.ledger.list_tasks(&TaskKind::ALL, None, ENTRIES).await;
-            if answers != Some(read.is_ok()) {
-                answers = Some(read.is_ok());
-                match &read {
+            let result = self.reader.list_tasks(&TaskKind::ALL, None, MAX_CACHED_TASKS).await;
+            if was_reachable != Some(result.is_ok()) {
+                was_reachable = Some(result.is_ok());
+                match &result {
                     Ok(_) => info!("connected to the ledger"),
                     Err(e) => warn!(error = %e, "failed to read the task list from the ledger"),
                 }
             }
-            if let Ok(read) = read {
-                let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Ok(result) = result {
+                let mut cached = self.cached_tasks.lock().unwrap_or_else(PoisonError::into_inner);
                 // A standby that has just reconnected may return older data than the cache has.
-                if last.as_ref().is_none_or(|last| last.as_of <= read.as_of) {
-                    *last = Some(read);
+                if cached.as_ref().is_none_or(|cached| cached.as_of <= result.as_of) {
+                    *cached = Some(result);
                 }
             }
-            sleep(REFRESH).await;
+            sleep(CACHE_REFRESH_INTERVAL).await;
         }
     }
 
@@ -163,16 +163,16 @@ impl Desk {
     /// one that has a cached list.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        self.last
+        self.cached_tasks
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .is_some()
     }
 
     /// Returns the cached task list, unless it is older than [`MAX_CACHE_AGE`].
-    pub(crate) fn remembered(&self) -> Option<ReadResult<TaskList>> {
-        let last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        last.clone()
-            .filter(|last| last.age().is_some_and(|age| age <= KEPT))
+    pub(crate) fn cached_task_list(&self) -> Option<ReadResult<TaskList>> {
+        let cached = self.cached_tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        cached.clone()
+            .filter(|cached| cached.age().is_some_and(|age| age <= MAX_CACHE_AGE))
     }
 }

@@ -8,19 +8,19 @@ use futures::future::BoxFuture;
 
 /// An authenticated user.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Visitor {
+pub struct User {
     /// The user name in Kubernetes RBAC.
-    pub user: String,
+    pub name: String,
     /// The group names in Kubernetes RBAC.
     pub groups: Vec<String>,
-    pub may: Permissions,
+    pub permissions: Permissions,
 }
 
 /// Omits the name and groups: user names are email addresses and must not be logged.
-impl fmt::Debug for Visitor {
+impl fmt::Debug for User {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Visitor")
-            .field("may", &self.may)
+            .field("may", &self.permissions)
             .finish_non_exhaustive()
     }
 }
@@ -49,13 +49,13 @@ pub struct Permissions {
 }
 
 /// Identifies the user behind an HTTP request.
-pub trait Reception: Send + Sync + 'static {
+pub trait Authenticator: Send + Sync + 'static {
     /// Returns the user, or the response to send instead: a redirect to sign in, or the reason why
     /// access is denied.
-    fn visitor<'a>(&'a self, request: &'a Parts) -> BoxFuture<'a, Result<Visitor, Response>>;
+    fn authenticate<'a>(&'a self, request: &'a Parts) -> BoxFuture<'a, Result<User, Response>>;
 
     /// Returns whether users can sign out with a POST to `/sign-out`.
-    fn signs_out(&self) -> bool {
+    fn supports_sign_out(&self) -> bool {
         false
     }
 }

@@ -16,7 +16,7 @@ use serde::Deserialize as _;
 use serde::de::value::{Error, StrDeserializer};
 
 #[must_use]
-pub fn kind(kind: PrivacyRequestKind) -> &'static str {
+pub fn kind_label(kind: PrivacyRequestKind) -> &'static str {
     match kind {
         PrivacyRequestKind::Deletion => "Deletion",
         PrivacyRequestKind::Access => "Access",
@@ -26,7 +26,7 @@ pub fn kind(kind: PrivacyRequestKind) -> &'static str {
 }
 
 #[must_use]
-pub fn heading(kind: PrivacyRequestKind) -> &'static str {
+pub fn request_heading(kind: PrivacyRequestKind) -> &'static str {
     match kind {
         PrivacyRequestKind::Deletion => "Deletion request",
         PrivacyRequestKind::Access => "Access request",
@@ -36,7 +36,7 @@ pub fn heading(kind: PrivacyRequestKind) -> &'static str {
 }
 
 #[must_use]
-pub fn channel(channel: Channel) -> &'static str {
+pub fn channel_label(channel: Channel) -> &'static str {
     match channel {
         Channel::Api => "Web form or app",
         Channel::Operator => "Mail, phone or in person",
@@ -46,7 +46,7 @@ pub fn channel(channel: Channel) -> &'static str {
 }
 
 #[must_use]
-pub fn state(state: RequestState) -> &'static str {
+pub fn state_label(state: RequestState) -> &'static str {
     match state {
         RequestState::AwaitingApproval => "Awaiting verification",
         RequestState::Open => "In progress",
@@ -86,7 +86,7 @@ pub fn status_badge(status: RequestState, outcome: Option<&str>) -> Badge {
         RequestState::Unreadable | RequestState::Expired => "danger",
     };
     Badge {
-        label: state(status),
+        label: state_label(status),
         tone,
     }
 }
@@ -99,7 +99,7 @@ const ACRONYMS: [&str; 16] = [
 
 /// Derives a label from a camelCase or kebab-case name: `customerId` becomes `Customer ID`.
 #[must_use]
-pub fn label(name: &str) -> String {
+pub fn humanize_name(name: &str) -> String {
     let mut spaced = String::new();
     let mut after_lowercase = false;
     for c in name.chars() {
@@ -130,7 +130,7 @@ impl IdentifierLabels {
     /// Returns the configured label, or else one that is derived from the name.
     #[must_use]
     pub fn label(&self, name: &str) -> String {
-        self.0.get(name).cloned().unwrap_or_else(|| label(name))
+        self.0.get(name).cloned().unwrap_or_else(|| humanize_name(name))
     }
 }
 
@@ -144,16 +144,16 @@ pub fn capitalize(text: &str) -> String {
 
 /// Returns the label for the reason of a deadline extension. API clients can record reasons of their own.
 #[must_use]
-pub fn extension_reason(code: &str) -> String {
+pub fn extension_reason_label(code: &str) -> String {
     match code {
         "complexity" => "Complexity of the request".to_owned(),
-        other => label(other),
+        other => humanize_name(other),
     }
 }
 
 /// Explains the outcome of a closed request.
 #[must_use]
-pub fn ending(state: RequestState, outcome: Option<&str>) -> &'static str {
+pub fn outcome_text(state: RequestState, outcome: Option<&str>) -> &'static str {
     match (state, outcome) {
         (RequestState::Closed | RequestState::Withdrawn, Some("refused")) => "The request was denied.",
         (RequestState::Closed, _) => "The request was fulfilled.",
@@ -171,8 +171,8 @@ pub fn ending(state: RequestState, outcome: Option<&str>) -> &'static str {
 
 /// Returns the term that the yearly reports use for a disposition.
 #[must_use]
-pub fn answered(answer: Disposition) -> &'static str {
-    match answer {
+pub fn disposition_label(disposition: Disposition) -> &'static str {
+    match disposition {
         Disposition::Complied => "complied with in whole",
         Disposition::PartlyComplied => "complied with in part",
         Disposition::NoMatch => "no data found",
@@ -186,7 +186,7 @@ pub fn answered(answer: Disposition) -> &'static str {
 
 /// Returns the title of a law, or its ID if this release does not know it.
 #[must_use]
-pub fn law(id: &str) -> String {
+pub fn law_title(id: &str) -> String {
     match Regime::deserialize(StrDeserializer::<Error>::new(id)) {
         Ok(regime) => rules(regime).title.to_owned(),
         Err(_) => id.to_owned(),
@@ -194,8 +194,8 @@ pub fn law(id: &str) -> String {
 }
 
 #[must_use]
-pub fn work(work: TaskKind) -> &'static str {
-    match work {
+pub fn task_label(task: TaskKind) -> &'static str {
+    match task {
         TaskKind::Approve => "Verify identity",
         TaskKind::ReviewNoMatch => "Review no match",
         TaskKind::ExecuteManually => "Fulfill manually",
@@ -208,8 +208,8 @@ pub fn work(work: TaskKind) -> &'static str {
 
 /// Explains why a task exists and how to complete it.
 #[must_use]
-pub fn remedy(work: TaskKind, kind: PrivacyRequestKind, targets: &[String]) -> String {
-    match work {
+pub fn task_instructions(task: TaskKind, kind: PrivacyRequestKind, targets: &[String]) -> String {
+    match task {
         TaskKind::Approve => {
             "Verify the data subject's identity, then approve or deny the request. Processing starts only after approval, but \
              the response deadline keeps running."
@@ -237,7 +237,7 @@ pub fn remedy(work: TaskKind, kind: PrivacyRequestKind, targets: &[String]) -> S
         TaskKind::Resubmit => format!(
             "This request lacks an identifier that is required to search {}. Submit a replacement request with that identifier, \
              then mark this request as replaced.",
-            list(targets)
+            join_names(targets)
         ),
         TaskKind::Acknowledge => {
             "Send the data subject an acknowledgment of the request, then mark the letter as sent.".to_owned()
@@ -250,11 +250,11 @@ pub fn remedy(work: TaskKind, kind: PrivacyRequestKind, targets: &[String]) -> S
 }
 
 /// Shown to the submitter of a request that needs two-person approval.
-pub const ANOTHER: &str = "You submitted this request, so another user must approve it. The response deadline keeps running.";
+pub const NEEDS_OTHER_APPROVER: &str = "You submitted this request, so another user must approve it. The response deadline keeps running.";
 
 /// Returns a one-line description of the task, for the task list.
 #[must_use]
-pub fn brief(entry: &RequestRow) -> String {
+pub fn task_summary(entry: &RequestRow) -> String {
     match entry.task {
         Some(TaskKind::Approve) => "Approve or deny the request".to_owned(),
         Some(TaskKind::ReviewNoMatch) => "No system holds matching data".to_owned(),
@@ -263,7 +263,7 @@ pub fn brief(entry: &RequestRow) -> String {
         Some(TaskKind::Resubmit) => {
             format!(
                 "Another identifier is required for {}",
-                list(&entry.targets)
+                join_names(&entry.targets)
             )
         }
         Some(TaskKind::Acknowledge) => "Confirm receipt to the data subject".to_owned(),
@@ -277,91 +277,91 @@ pub fn brief(entry: &RequestRow) -> String {
 
 /// The description of a problem that blocks requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Obstacle {
-    pub what: String,
+pub struct BlockerText {
+    pub problem: String,
     /// Whom to contact, or what to do.
-    pub who: &'static str,
+    pub remedy: &'static str,
 }
 
 /// Describes the failure code of a target or its steps.
 #[must_use]
-pub fn obstacle(target: Option<&str>, reason: &str) -> Obstacle {
-    let is_at_target = target.is_some();
+pub fn describe_blocker(target: Option<&str>, reason: &str) -> BlockerText {
+    let has_target = target.is_some();
     let target = target.unwrap_or("a system");
-    let (what, who) = match reason {
-        "unreachable" => (format!("{target} is unreachable"), TARGET),
+    let (problem, remedy) = match reason {
+        "unreachable" => (format!("{target} is unreachable"), CONTACT_TARGET_ADMIN),
         "credentials" => (
             format!("{target} rejects the configured password or certificate"),
-            TARGET,
+            CONTACT_TARGET_ADMIN,
         ),
         "missing" => (
             format!("{target} lacks a table or column that the workflow's rules refer to"),
-            WORKFLOW,
+            CONTACT_WORKFLOW_ADMIN,
         ),
         "identifier" => (
             format!("{target} cannot be searched with the identifiers in the request"),
             "Submit a replacement request with the identifier that this system uses.",
         ),
-        "timeout" => (format!("operations on {target} time out"), TARGET),
-        "refused" => (format!("{target} rejects the operation"), TARGET),
-        "locked" => (format!("the data in {target} is locked by other clients"), TARGET),
+        "timeout" => (format!("operations on {target} time out"), CONTACT_TARGET_ADMIN),
+        "refused" => (format!("{target} rejects the operation"), CONTACT_TARGET_ADMIN),
+        "locked" => (format!("the data in {target} is locked by other clients"), CONTACT_TARGET_ADMIN),
         "still-there" => (
             format!("data reappeared in {target} after it was deleted"),
-            TARGET,
+            CONTACT_TARGET_ADMIN,
         ),
         "lease-expired" => (
             format!("the worker for {target} is repeatedly interrupted"),
-            WORKFLOW,
+            CONTACT_WORKFLOW_ADMIN,
         ),
-        "no-worker" => (format!("no worker is running for {target}"), WORKFLOW),
+        "no-worker" => (format!("no worker is running for {target}"), CONTACT_WORKFLOW_ADMIN),
         "retired" => (
             format!("{target} was removed from the workflow"),
-            WORKFLOW,
+            CONTACT_WORKFLOW_ADMIN,
         ),
-        "rules-leave-out" if is_at_target => (
+        "rules-leave-out" if has_target => (
             format!("deletions in {target} are paused because the workflow's rules do not cover linked data"),
-            WORKFLOW,
+            CONTACT_WORKFLOW_ADMIN,
         ),
         "rules-leave-out" => (
             "all systems are processed, but some personal data is not covered by the workflow's rules".to_owned(),
-            WORKFLOW,
+            CONTACT_WORKFLOW_ADMIN,
         ),
-        "protocol" => (format!("{target} returned an unexpected response"), TARGET),
-        _ => (format!("{target} reported an error"), TARGET),
+        "protocol" => (format!("{target} returned an unexpected response"), CONTACT_TARGET_ADMIN),
+        _ => (format!("{target} reported an error"), CONTACT_TARGET_ADMIN),
     };
-    Obstacle { what, who }
+    BlockerText { problem, remedy }
 }
 
-const TARGET: &str = "Contact the administrator of that system.";
-const WORKFLOW: &str = "Contact the workflow administrator.";
+const CONTACT_TARGET_ADMIN: &str = "Contact the administrator of that system.";
+const CONTACT_WORKFLOW_ADMIN: &str = "Contact the workflow administrator.";
 
 /// Returns the message that a user can forward to an administrator. It contains no personal data.
 #[must_use]
-pub fn message(trouble: &RequestBlocker, workflow: &str, due: Option<&str>) -> String {
-    let what = obstacle(trouble.target.as_deref(), &trouble.reason).what;
-    let first = due.map(|due| format!(" (earliest response deadline: {due})"));
-    let detail = trouble.detail.as_deref().map(|d| format!(" {d}."));
+pub fn admin_message(blocker: &RequestBlocker, workflow: &str, due: Option<&str>) -> String {
+    let problem = describe_blocker(blocker.target.as_deref(), &blocker.reason).problem;
+    let deadline_note = due.map(|due| format!(" (earliest response deadline: {due})"));
+    let detail = blocker.detail.as_deref().map(|d| format!(" {d}."));
     format!(
-        "{} blocked in workflow {workflow}{}: {what}.{} Reason code: {}",
-        requests(trouble.waiting),
-        first.unwrap_or_default(),
+        "{} blocked in workflow {workflow}{}: {problem}.{} Reason code: {}",
+        request_count(blocker.waiting),
+        deadline_note.unwrap_or_default(),
         detail.unwrap_or_default(),
-        trouble.reason
+        blocker.reason
     )
 }
 
 /// Formats a count such as `1 request` or `1,000+ requests`.
 #[must_use]
-pub fn requests(n: u32) -> String {
+pub fn request_count(n: u32) -> String {
     match n {
         1 => "1 request".to_owned(),
-        n => format!("{} requests", count(n)),
+        n => format!("{} requests", task_count(n)),
     }
 }
 
 /// Formats a count that the ledger caps at [`TASK_COUNT_LIMIT`].
 #[must_use]
-pub fn count(n: u32) -> String {
+pub fn task_count(n: u32) -> String {
     capped_count(n, TASK_COUNT_LIMIT)
 }
 
@@ -377,7 +377,7 @@ pub fn capped_count(n: u32, limit: u32) -> String {
 
 /// Returns the status label of a step that has no outcome yet.
 #[must_use]
-pub fn standing(state: StepState, settling: bool, failures: u32) -> &'static str {
+pub fn step_status_label(state: StepState, settling: bool, failures: u32) -> &'static str {
     match state {
         StepState::Parked => "Waiting for approval",
         StepState::Waiting | StepState::Ready | StepState::Leased if settling => {
@@ -391,10 +391,10 @@ pub fn standing(state: StepState, settling: bool, failures: u32) -> &'static str
 }
 
 /// Joins names as in `a, b and c`.
-fn list(names: &[String]) -> String {
+fn join_names(names: &[String]) -> String {
     match names {
         [] => "a system".to_owned(),
-        [one] => one.clone(),
+        [only] => only.clone(),
         [first @ .., last] => format!("{} and {last}", first.join(", ")),
     }
 }
@@ -405,7 +405,7 @@ mod tests {
     use domicile_ledger::failure::FailureReason;
 
     #[test]
-    fn every_word_by_which_a_step_fails_has_a_sentence() {
+    fn every_failure_code_has_description() {
         let reasons = [
             FailureReason::Unreachable,
             FailureReason::Credentials,
@@ -417,17 +417,17 @@ mod tests {
             FailureReason::StillThere,
             FailureReason::Protocol,
         ];
-        let said = reasons.map(FailureReason::as_str);
+        let codes = reasons.map(FailureReason::as_str);
         let others = ["lease-expired", "no-worker", "retired", "rules-leave-out"];
-        for reason in said.into_iter().chain(others) {
-            let what = obstacle(Some("mail"), reason).what;
-            assert_ne!(what, obstacle(Some("mail"), "a new word").what, "{reason}");
+        for reason in codes.into_iter().chain(others) {
+            let problem = describe_blocker(Some("mail"), reason).problem;
+            assert_ne!(problem, describe_blocker(Some("mail"), "a new word").problem, "{reason}");
         }
     }
 
     #[test]
-    fn an_administrator_is_told_what_and_how_many() {
-        let trouble = RequestBlocker {
+    fn admin_message_states_problem_and_request_count() {
+        let blocker = RequestBlocker {
             target: Some("accounts".to_owned()),
             reason: "unreachable".to_owned(),
             detail: Some("accounts-1 refuses connections: start it".to_owned()),
@@ -435,11 +435,11 @@ mod tests {
             nearest_deadline: None,
         };
         assert_eq!(
-            message(&trouble, "records/consumers", Some("14 Jan 2027")),
+            admin_message(&blocker, "records/consumers", Some("14 Jan 2027")),
             "1,000+ requests blocked in workflow records/consumers (earliest response deadline: 14 Jan 2027): accounts is \
              unreachable. accounts-1 refuses connections: start it. Reason code: unreachable"
         );
-        assert_eq!(requests(1), "1 request");
+        assert_eq!(request_count(1), "1 request");
     }
 
     #[test]
@@ -455,12 +455,12 @@ mod tests {
             ("number-of-requests", "Number of requests"),
             ("", ""),
         ] {
-            assert_eq!(label(name), expected);
+            assert_eq!(humanize_name(name), expected);
         }
     }
 
     #[test]
-    fn a_denial_overrides_the_badge_of_the_state() {
+    fn denial_overrides_state_badge() {
         let badge = |status, outcome| {
             let Badge { label, tone } = status_badge(status, outcome);
             (label, tone)
@@ -471,15 +471,15 @@ mod tests {
     }
 
     #[test]
-    fn a_count_at_its_limit_is_shown_as_a_lower_bound() {
+    fn count_at_limit_is_shown_as_lower_bound() {
         let counts = [0, 999, 1_005, 10_000, 20_000].map(|n| capped_count(n, 10_000));
         assert_eq!(counts, ["0", "999", "1,005", "10,000+", "10,000+"]);
     }
 
     #[test]
-    fn names_are_listed_as_people_do() {
+    fn joins_names_with_commas_and_conjunction() {
         let names = ["a", "b", "c"].map(str::to_owned);
-        assert_eq!(list(&names), "a, b and c");
-        assert_eq!(list(&names[..1]), "a");
+        assert_eq!(join_names(&names), "a, b and c");
+        assert_eq!(join_names(&names[..1]), "a");
     }
 }

@@ -12,12 +12,12 @@ use jiff::civil::Date;
 use jiff::fmt::strtime;
 
 /// The language of the default letters, and of templates whose file name has no language tag.
-pub const ENGLISH: &str = "en";
+pub const DEFAULT_LANGUAGE: &str = "en";
 /// The ConfigMap key whose text replaces [`DEFAULT_SIGNATURE`] below the default letters.
 const SIGNATURE_KEY: &str = "signature";
 const DEFAULT_SIGNATURE: &str = "The Privacy Team";
 /// The size limit of a ConfigMap.
-const LONGEST: u64 = 1 << 20;
+const MAX_TEMPLATE_BYTES: u64 = 1 << 20;
 
 /// Month names for `%B`, by language.
 const MONTH_NAMES: [(&str, &str); 6] = [
@@ -49,49 +49,49 @@ const MONTH_NAMES: [(&str, &str); 6] = [
 
 /// The value of a template placeholder.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fact {
+pub enum PlaceholderValue {
     /// Inserted verbatim.
     Text(String),
     /// Formatted for the letter's language.
-    Day(Date),
+    Date(Date),
 }
 
 /// Placeholder values, by name. `None` means that the placeholder has no value for this request.
-pub type Facts = BTreeMap<&'static str, Option<Fact>>;
+pub type Placeholders = BTreeMap<&'static str, Option<PlaceholderValue>>;
 
 /// A team's custom letter templates.
 #[derive(Clone, Debug, Default)]
-pub struct Own {
+pub struct CustomTemplates {
     /// Template texts, by language and name.
-    texts: BTreeMap<(String, String), String>,
+    templates: BTreeMap<(String, String), String>,
     signature: Option<String>,
     /// Validation errors, to show to the templates' author.
-    pub mistakes: Vec<String>,
+    pub errors: Vec<String>,
 }
 
-impl Own {
+impl CustomTemplates {
     /// Loads the templates in `dir`. A missing directory is not an error.
     #[must_use]
-    pub fn read(folder: &Path) -> Self {
-        let mut own = Self::default();
-        let Ok(files) = std::fs::read_dir(folder) else {
-            return own;
+    pub fn load(dir: &Path) -> Self {
+        let mut templates = Self::default();
+        let Ok(files) = std::fs::read_dir(dir) else {
+            return templates;
         };
         let names = files.filter_map(|file| file.ok()?.file_name().into_string().ok());
         // The kubelet's own entries start with a dot.
         let names: BTreeSet<String> = names.filter(|name| !name.starts_with('.')).collect();
         if names.is_empty() {
-            let nothing = "The ConfigMap in spec.desk.lettersFrom does not exist or is empty.";
-            own.mistakes.push(nothing.to_owned());
+            let empty_error = "The ConfigMap in spec.desk.lettersFrom does not exist or is empty.";
+            templates.errors.push(empty_error.to_owned());
         }
         for name in names {
-            let text = read_bounded(&folder.join(&name), LONGEST);
+            let text = read_bounded(&dir.join(&name), MAX_TEMPLATE_BYTES);
             let text = text.ok().flatten().map(String::from_utf8);
-            if let Err(why) = own.add(&name, text.and_then(Result::ok)) {
-                own.mistakes.push(format!("{name}: {why}."));
+            if let Err(error) = templates.add(&name, text.and_then(Result::ok)) {
+                templates.errors.push(format!("{name}: {error}."));
             }
         }
-        own
+        templates
     }
 
     fn add(&mut self, file: &str, text: Option<String>) -> Result<(), String> {
@@ -101,20 +101,20 @@ impl Own {
             self.signature = Some(text.trim().to_owned()).filter(|text| !text.is_empty());
             return Ok(());
         }
-        let (name, language) = file.split_once('.').unwrap_or((file, ENGLISH));
-        let letter = letter(name).ok_or_else(|| {
+        let (name, language) = file.split_once('.').unwrap_or((file, DEFAULT_LANGUAGE));
+        let letter = letter_for_name(name).ok_or_else(|| {
             format!(
                 "unknown template name {name}; valid names are {}",
-                names().join(", ")
+                valid_names().join(", ")
             )
         })?;
-        if !is_language(language) {
+        if !is_language_tag(language) {
             return Err(format!(
                 "{language} is not a valid language tag; use a tag such as de or pt-BR"
             ));
         }
-        fill(&text, language, &examples(letter))?;
-        self.texts
+        render_template(&text, language, &example_placeholders(letter))?;
+        self.templates
             .insert((language.to_owned(), name.to_owned()), text);
         Ok(())
     }
@@ -128,24 +128,24 @@ impl Own {
     /// Returns the languages that have templates. English is always included.
     #[must_use]
     pub fn languages(&self) -> BTreeSet<&str> {
-        let own = self.texts.keys().map(|(language, _)| language.as_str());
-        own.chain([ENGLISH]).collect()
+        let languages = self.templates.keys().map(|(language, _)| language.as_str());
+        languages.chain([DEFAULT_LANGUAGE]).collect()
     }
 
     /// Renders the first template in `names` that exists in `language`.
     #[must_use]
-    pub fn text(&self, language: &str, names: &[String], facts: &Facts) -> Option<String> {
-        let mut all = names.iter().filter_map(|name| {
-            let text = self.texts.get(&(language.to_owned(), name.clone()))?;
-            fill(text, language, facts).ok()
+    pub fn render(&self, language: &str, names: &[String], placeholders: &Placeholders) -> Option<String> {
+        let mut rendered = names.iter().filter_map(|name| {
+            let text = self.templates.get(&(language.to_owned(), name.clone()))?;
+            render_template(text, language, placeholders).ok()
         });
-        all.next()
+        rendered.next()
     }
 }
 
 /// Returns the suffixes that a letter's template name may have. The final response has no generic
 /// template.
-fn variants(letter: Letter) -> &'static [&'static str] {
+fn name_suffixes(letter: Letter) -> &'static [&'static str] {
     match letter {
         Letter::Receipt | Letter::Extension => {
             &["", "-deletion", "-access", "-correction", "-opt-out"]
@@ -168,108 +168,108 @@ fn variants(letter: Letter) -> &'static [&'static str] {
     }
 }
 
-const LETTERS: [(&str, Letter); 4] = [
+const BASE_NAMES: [(&str, Letter); 4] = [
     ("receipt", Letter::Receipt),
     ("extension", Letter::Extension),
     ("refusal", Letter::Refusal),
     ("answer", Letter::Answer),
 ];
 
-fn names() -> Vec<String> {
-    let all = LETTERS.iter().flat_map(|(word, letter)| {
-        let variants = variants(*letter).iter();
-        variants.map(move |variant| format!("{word}{variant}"))
+fn valid_names() -> Vec<String> {
+    let names = BASE_NAMES.iter().flat_map(|(base_name, letter)| {
+        let suffixes = name_suffixes(*letter).iter();
+        suffixes.map(move |suffix| format!("{base_name}{suffix}"))
     });
-    all.collect()
+    names.collect()
 }
 
-fn letter(name: &str) -> Option<Letter> {
-    let found = LETTERS.iter().find(|(word, letter)| {
-        let variant = name.strip_prefix(word);
-        variant.is_some_and(|variant| variants(*letter).contains(&variant))
+fn letter_for_name(name: &str) -> Option<Letter> {
+    let found = BASE_NAMES.iter().find(|(base_name, letter)| {
+        let suffix = name.strip_prefix(base_name);
+        suffix.is_some_and(|suffix| name_suffixes(*letter).contains(&suffix))
     });
     found.map(|(_, letter)| *letter)
 }
 
 /// Accepts language tags such as `de`, `pt-BR` and `zh-Hant`.
-fn is_language(tag: &str) -> bool {
-    let (language, place) = tag
+fn is_language_tag(tag: &str) -> bool {
+    let (language, subtag) = tag
         .split_once('-')
         .map_or((tag, None), |(l, p)| (l, Some(p)));
-    let place = place.is_none_or(|place| {
-        matches!(place.len(), 2 | 4) && place.bytes().all(|b| b.is_ascii_alphabetic())
+    let subtag = subtag.is_none_or(|subtag| {
+        matches!(subtag.len(), 2 | 4) && subtag.bytes().all(|b| b.is_ascii_alphabetic())
     });
-    place && matches!(language.len(), 2 | 3) && language.bytes().all(|b| b.is_ascii_lowercase())
+    subtag && matches!(language.len(), 2 | 3) && language.bytes().all(|b| b.is_ascii_lowercase())
 }
 
 /// Returns every placeholder of `letter` with an example value, to validate templates.
-pub(super) fn examples(letter: Letter) -> Facts {
+pub(super) fn example_placeholders(letter: Letter) -> Placeholders {
     let (text, day) = (
-        Fact::Text("x".to_owned()),
-        Fact::Day(Date::constant(2026, 12, 31)),
+        PlaceholderValue::Text("x".to_owned()),
+        PlaceholderValue::Date(Date::constant(2026, 12, 31)),
     );
-    let always = [("reference", &text), ("received", &day), ("today", &day)];
-    let more: &[(&str, &Fact)] = match letter {
+    let common = [("reference", &text), ("received", &day), ("today", &day)];
+    let specific: &[(&str, &PlaceholderValue)] = match letter {
         Letter::Receipt | Letter::Extension => &[("answer-by", &day)],
         Letter::Refusal => &[("section", &text)],
         Letter::Answer => &[("copies-until", &day), ("kept", &text), ("omitted", &text)],
     };
-    let all = always.iter().chain(more);
-    all.map(|(name, fact)| (*name, Some((*fact).clone())))
+    let entries = common.iter().chain(specific);
+    entries.map(|(name, value)| (*name, Some((*value).clone())))
         .collect()
 }
 
 /// Fills in the placeholders of a template. Drops lines with a placeholder that has no value, and
 /// collapses consecutive blank lines.
-fn fill(text: &str, language: &str, facts: &Facts) -> Result<String, String> {
+fn render_template(text: &str, language: &str, placeholders: &Placeholders) -> Result<String, String> {
     let mut lines: Vec<String> = Vec::new();
     for (number, line) in text.trim().lines().enumerate() {
-        let filled = fill_line(line.trim_end(), language, facts);
-        let filled = filled.map_err(|why| format!("line {}: {why}", number + 1))?;
+        let filled = render_line(line.trim_end(), language, placeholders);
+        let filled = filled.map_err(|error| format!("line {}: {error}", number + 1))?;
         let after_empty = lines.last().is_none_or(String::is_empty);
         lines.extend(filled.filter(|line| !(line.is_empty() && after_empty)));
     }
     Ok(lines.join("\n").trim_end().to_owned())
 }
 
-fn fill_line(line: &str, language: &str, facts: &Facts) -> Result<Option<String>, String> {
+fn render_line(line: &str, language: &str, placeholders: &Placeholders) -> Result<Option<String>, String> {
     let mut filled = Some(String::new());
     let mut rest = line;
     while let Some((before, after)) = rest.split_once('{') {
-        let (place, after) = after
+        let (placeholder, after) = after
             .split_once('}')
             .ok_or("a placeholder is missing its closing }")?;
-        let (name, form) = place
+        let (name, date_format) = placeholder
             .split_once(':')
-            .map_or((place, None), |(n, f)| (n, Some(f)));
-        let fact = facts.get(name).ok_or_else(|| {
-            let all: Vec<String> = facts.keys().map(|name| format!("{{{name}}}")).collect();
+            .map_or((placeholder, None), |(n, f)| (n, Some(f)));
+        let value = placeholders.get(name).ok_or_else(|| {
+            let supported: Vec<String> = placeholders.keys().map(|name| format!("{{{name}}}")).collect();
             format!(
-                "unknown placeholder {{{place}}}; this letter supports {}",
-                all.join(", ")
+                "unknown placeholder {{{placeholder}}}; this letter supports {}",
+                supported.join(", ")
             )
         })?;
-        let fact = match fact {
-            Some(Fact::Text(text)) => Some(text.clone()),
-            Some(Fact::Day(day)) => {
-                let usual = if language == ENGLISH {
+        let value = match value {
+            Some(PlaceholderValue::Text(text)) => Some(text.clone()),
+            Some(PlaceholderValue::Date(day)) => {
+                let default_format = if language == DEFAULT_LANGUAGE {
                     "%-d %B %Y"
                 } else {
                     "%Y-%m-%d"
                 };
-                let form = localize_format(form.unwrap_or(usual), language, *day).ok_or_else(|| {
-                    format!("{{{place}}} would print an English month or weekday name; use a numeric format such as {{{name}:%d.%m.%Y}}")
+                let date_format = localize_format(date_format.unwrap_or(default_format), language, *day).ok_or_else(|| {
+                    format!("{{{placeholder}}} would print an English month or weekday name; use a numeric format such as {{{name}:%d.%m.%Y}}")
                 })?;
-                let written = strtime::format(form, *day);
-                Some(written.map_err(|_| {
-                    format!("{{{place}}} has an invalid date format; use a format such as {{{name}:%d.%m.%Y}}")
+                let formatted = strtime::format(date_format, *day);
+                Some(formatted.map_err(|_| {
+                    format!("{{{placeholder}}} has an invalid date format; use a format such as {{{name}:%d.%m.%Y}}")
                 })?)
             }
             None => None,
         };
         filled = filled
-            .zip(fact)
-            .map(|(filled, fact)| filled + before + &fact);
+            .zip(value)
+            .map(|(filled, value)| filled + before + &value);
         rest = after;
     }
     Ok(filled.map(|filled| filled + rest))
@@ -279,7 +279,7 @@ fn fill_line(line: &str, language: &str, facts: &Facts) -> Result<Option<String>
 /// format needs a name that is not available in that language.
 fn localize_format(format: &str, language: &str, day: Date) -> Option<String> {
     let language = language.split('-').next().unwrap_or(language);
-    if language == ENGLISH {
+    if language == DEFAULT_LANGUAGE {
         return Some(format.to_owned());
     }
     let (mut localized, mut rest) = (String::new(), format);
@@ -312,37 +312,37 @@ fn localize_format(format: &str, language: &str, day: Date) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn own(files: &[(&str, &str)]) -> Own {
-        let folder = tempfile::tempdir().unwrap();
+    fn load_templates(files: &[(&str, &str)]) -> CustomTemplates {
+        let dir = tempfile::tempdir().unwrap();
         for (name, text) in files {
-            std::fs::write(folder.path().join(name), text).unwrap();
+            std::fs::write(dir.path().join(name), text).unwrap();
         }
-        Own::read(folder.path())
+        CustomTemplates::load(dir.path())
     }
 
     #[test]
-    fn a_letter_has_facts_in_its_places_and_no_line_about_nothing() {
+    fn fills_placeholders_and_drops_lines_without_value() {
         let german = "Guten Tag,\n\nIhre Daten sind seit dem {today:%-d.%-m.%Y} gelöscht.\n\nBehalten müssen wir: {kept}.\n\nNummer {reference}\n";
-        let own = own(&[
+        let templates = load_templates(&[
             ("answer-deletion.de", german),
             ("receipt", "Until {answer-by}."),
             ("receipt.pt-BR.txt", "Até {answer-by}."),
         ]);
-        assert_eq!(own.mistakes, [""; 0]);
-        assert_eq!(Vec::from_iter(own.languages()), ["de", "en", "pt-BR"]);
-        let mut facts = examples(Letter::Answer);
+        assert_eq!(templates.errors, [""; 0]);
+        assert_eq!(Vec::from_iter(templates.languages()), ["de", "en", "pt-BR"]);
+        let mut placeholders = example_placeholders(Letter::Answer);
         let names = ["answer-deletion".to_owned()];
-        let text = own.text("de", &names, &facts).unwrap();
+        let text = templates.render("de", &names, &placeholders).unwrap();
         assert!(text.contains("\n\nBehalten müssen wir: x.\n\n"), "{text}");
-        facts.insert("kept", None);
+        placeholders.insert("kept", None);
         assert_eq!(
-            own.text("de", &names, &facts).unwrap(),
+            templates.render("de", &names, &placeholders).unwrap(),
             "Guten Tag,\n\nIhre Daten sind seit dem 31.12.2026 gelöscht.\n\nNummer x"
         );
-        assert_eq!(own.text("en", &names, &facts), None);
+        assert_eq!(templates.render("en", &names, &placeholders), None);
         let names = ["receipt-access", "receipt"].map(str::to_owned);
         let text = |language| {
-            own.text(language, &names, &examples(Letter::Receipt))
+            templates.render(language, &names, &example_placeholders(Letter::Receipt))
                 .unwrap()
         };
         assert_eq!(
@@ -352,21 +352,21 @@ mod tests {
     }
 
     #[test]
-    fn the_signature_key_names_the_organization() {
-        assert_eq!(Own::default().signature(), DEFAULT_SIGNATURE);
-        assert_eq!(own(&[("signature", " \n")]).signature(), DEFAULT_SIGNATURE);
-        let custom = own(&[("signature", "Privacy Office\nExample Inc.\n")]);
+    fn signature_key_replaces_default_signature() {
+        assert_eq!(CustomTemplates::default().signature(), DEFAULT_SIGNATURE);
+        assert_eq!(load_templates(&[("signature", " \n")]).signature(), DEFAULT_SIGNATURE);
+        let custom = load_templates(&[("signature", "Privacy Office\nExample Inc.\n")]);
         assert_eq!(custom.signature(), "Privacy Office\nExample Inc.");
-        assert_eq!(custom.mistakes, [""; 0]);
+        assert_eq!(custom.errors, [""; 0]);
     }
 
     #[test]
     fn month_names_are_localized_or_reported() {
         let date = |language, format| {
-            fill(
+            render_template(
                 &format!("{{today:{format}}}"),
                 language,
-                &examples(Letter::Receipt),
+                &example_placeholders(Letter::Receipt),
             )
         };
         assert_eq!(date("de", "%d. %B %Y").unwrap(), "31. Dezember 2026");
@@ -382,8 +382,8 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_says_where_and_what_there_is_instead() {
-        for (name, text, why) in [
+    fn errors_name_location_and_valid_alternatives() {
+        for (name, text, expected) in [
             (
                 "greeting.de",
                 "",
@@ -413,18 +413,18 @@ mod tests {
                 "{today:%H} has an invalid date format",
             ),
         ] {
-            let own = own(&[(name, text), ("refusal.fr", "Non.")]);
-            assert_eq!(own.mistakes.len(), 1);
-            let said = &own.mistakes[0];
+            let templates = load_templates(&[(name, text), ("refusal.fr", "Non.")]);
+            assert_eq!(templates.errors.len(), 1);
+            let error = &templates.errors[0];
             assert!(
-                said.starts_with(&format!("{name}: ")) && said.contains(why),
-                "{said}"
+                error.starts_with(&format!("{name}: ")) && error.contains(expected),
+                "{error}"
             );
-            assert!(own.languages().contains("fr"), "valid templates are still loaded");
+            assert!(templates.languages().contains("fr"), "valid templates are still loaded");
         }
-        assert!(own(&[]).mistakes[0].contains("does not exist"));
-        let folder = tempfile::tempdir().unwrap();
-        let none = folder.path().join("none");
-        assert_eq!(Own::read(&none).mistakes, [""; 0]);
+        assert!(load_templates(&[]).errors[0].contains("does not exist"));
+        let dir = tempfile::tempdir().unwrap();
+        let missing = dir.path().join("none");
+        assert_eq!(CustomTemplates::load(&missing).errors, [""; 0]);
     }
 }

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 /// Most US state laws require an appeal process. The default letters offer one under every law.
-pub(super) const APPEAL: &str = "If you disagree with this decision, you can appeal it. To appeal, reply to this message with your \
+pub(super) const APPEAL_PARAGRAPH: &str = "If you disagree with this decision, you can appeal it. To appeal, reply to this message with your \
     reference number and tell us why you disagree. A different member of our team will review your appeal.";
 
 /// Returns the sentence about complaints under the laws of a request.
 ///
 /// A request has several laws if the data subject's residence is unknown. The sentence then names no single regulator.
-pub(super) fn complaint(regimes: &[String]) -> String {
+pub(super) fn complaint_sentence(regimes: &[String]) -> String {
     let regulators: BTreeSet<&str> = regimes.iter().map(|id| regulator(id)).collect();
     let recipient = match Vec::from_iter(regulators).as_slice() {
         [only] => *only,
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_regulator_depends_on_the_laws_of_the_request() {
+    fn regulator_depends_on_laws_of_request() {
         for (regimes, expected) in [
             (
                 "eu-gdpr",
@@ -66,7 +66,7 @@ mod tests {
             ("xx-new", "the data protection authority where you live."),
         ] {
             let regimes: Vec<String> = regimes.split(' ').map(str::to_owned).collect();
-            let text = complaint(&regimes);
+            let text = complaint_sentence(&regimes);
             assert!(text.ends_with(expected), "{text}");
         }
     }

@@ -24,22 +24,22 @@ use tracing::warn;
 use uuid::Uuid;
 
 use super::notice::Notice;
-use super::{Guest, away, closing_checks, forbidden, nowhere, place, place_of, request};
+use super::{UserExtension, ledger_unavailable, closing_checks, forbidden, page_not_found, encode_cursor, decode_cursor, request};
 use crate::deeds;
-use crate::letters::told_of_extension;
+use crate::letters::extension_notice_time;
 use crate::state::Desk;
-use crate::visitor::{Permissions, Visitor};
+use crate::visitor::{Permissions, User};
 use crate::words;
 
 /// How long an action waits for the ledger. The gateway uses the same timeout.
-pub(super) const LEDGER: Duration = Duration::from_secs(10);
+pub(super) const LEDGER_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Deserialize)]
-pub(super) struct Sent {
+pub(super) struct ActionForm {
     /// The version of the request that the page showed. See [`encode_version`].
-    seen: String,
+    #[serde(rename = "seen")] version: String,
     /// The request's position in the task list. See [`encode_task_position`].
-    among: Option<String>,
+    #[serde(rename = "among")] task_position: Option<String>,
     reason: Option<String>,
     section: Option<String>,
     outcome: Option<String>,
@@ -51,156 +51,156 @@ pub(super) struct Sent {
 }
 
 /// Encodes a request's version for a hidden form field.
-pub(super) fn shown(seen: RequestVersion) -> String {
-    format!("{}.{}", word(&seen.state), seen.last_entry_id)
+pub(super) fn encode_version(version: RequestVersion) -> String {
+    format!("{}.{}", to_wire_name(&version.state), version.last_entry_id)
 }
 
-fn seen(text: &str) -> Option<RequestVersion> {
+fn decode_version(text: &str) -> Option<RequestVersion> {
     let (state, entry) = text.split_once('.')?;
     Some(RequestVersion {
-        state: of_word(state)?,
+        state: from_wire_name(state)?,
         last_entry_id: entry.parse().ok().filter(|entry| *entry >= 0)?,
     })
 }
 
 /// Encodes a request's position in the task list, so that the next task can open after the action.
-pub(super) fn among(work: TaskKind, case: &RequestDetails) -> String {
-    let here = Cursor {
-        at: case.view.deadline(),
-        id: case.view.id,
+pub(super) fn encode_task_position(task: TaskKind, details: &RequestDetails) -> String {
+    let cursor = Cursor {
+        at: details.view.deadline(),
+        id: details.view.id,
     };
-    format!("{}.{}", word(&work), place(here))
+    format!("{}.{}", to_wire_name(&task), encode_cursor(cursor))
 }
 
 /// Returns the name under which serde serializes a unit variant.
-pub(super) fn word<T: serde::Serialize>(value: &T) -> String {
+pub(super) fn to_wire_name<T: serde::Serialize>(value: &T) -> String {
     let value = serde_json::to_value(value).unwrap_or_default();
     value.as_str().unwrap_or_default().to_owned()
 }
 
-pub(super) fn of_word<T: DeserializeOwned>(word: &str) -> Option<T> {
-    serde_json::from_value(word.into()).ok()
+pub(super) fn from_wire_name<T: DeserializeOwned>(name: &str) -> Option<T> {
+    serde_json::from_value(name.into()).ok()
 }
 
 /// Returns the RBAC verb that an action requires, and whether the user has it. Returns `None` for
 /// an unknown action.
-fn verb(deed: &str, may: Permissions) -> Option<(&'static str, bool)> {
-    match deed {
-        "approve" | "refuse" => Some(("approve", may.approve)),
+fn required_verb(action_name: &str, permissions: Permissions) -> Option<(&'static str, bool)> {
+    match action_name {
+        "approve" | "refuse" => Some(("approve", permissions.approve)),
         "withdraw" | "extend" | "retry" | "close" | "supersede" | "letter" => {
-            Some(("update", may.update))
+            Some(("update", permissions.update))
         }
-        "hand-over" => Some(("fetch", may.fetch)),
+        "hand-over" => Some(("fetch", permissions.fetch)),
         _ => None,
     }
 }
 
-pub(super) async fn act(
+pub(super) async fn apply_action(
     State(desk): State<Arc<Desk>>,
-    Extension(visitor): Guest,
-    Path((id, deed)): Path<(String, String)>,
-    form: Result<Form<Sent>, FormRejection>,
+    Extension(user): UserExtension,
+    Path((id, action_name)): Path<(String, String)>,
+    submitted: Result<Form<ActionForm>, FormRejection>,
 ) -> Response {
-    let (Some((verb, may)), Ok(id)) = (verb(&deed, visitor.may), id.parse::<Uuid>()) else {
-        return nowhere().await;
+    let (Some((verb, is_allowed)), Ok(id)) = (required_verb(&action_name, user.permissions), id.parse::<Uuid>()) else {
+        return page_not_found().await;
     };
-    if !may {
-        return forbidden(&desk, &visitor, verb);
+    if !is_allowed {
+        return forbidden(&desk, &user, verb);
     }
-    let Ok(Form(sent)) = form else {
-        return incomplete(
+    let Ok(Form(form)) = submitted else {
+        return invalid_form(
             id,
             "The form is incomplete. Reload the request and try again.",
         );
     };
-    let Some(seen) = seen(&sent.seen) else {
-        return incomplete(
+    let Some(version) = decode_version(&form.version) else {
+        return invalid_form(
             id,
             "The form is missing the status of the request. Reload the request and try again.",
         );
     };
     // Closing a ready request deletes its export, whichever route is used.
-    if deed == "close" && seen.state == Stand::Ready && !visitor.may.fetch {
-        return forbidden(&desk, &visitor, "fetch");
+    if action_name == "close" && version.state == Stand::Ready && !user.permissions.fetch {
+        return forbidden(&desk, &user, "fetch");
     }
-    let act = match &*deed {
-        "extend" => match extension(&desk, id, &sent).await {
-            Ok(act) => act,
-            Err(instead) => return *instead,
+    let action = match &*action_name {
+        "extend" => match build_extension(&desk, id, &form).await {
+            Ok(action) => action,
+            Err(rejection) => return *rejection,
         },
-        _ => match said(&deed, &sent) {
-            Ok(act) => act,
-            Err(why) if deed == "refuse" && sent.reason.as_deref() == Some("exempt") => {
-                let section = sent.section.unwrap_or_default();
-                return request::page_with_invalid_section(&desk, &visitor, id, section, why).await;
+        _ => match parse_action(&action_name, &form) {
+            Ok(action) => action,
+            Err(message) if action_name == "refuse" && form.reason.as_deref() == Some("exempt") => {
+                let section = form.section.unwrap_or_default();
+                return request::page_with_invalid_section(&desk, &user, id, section, message).await;
             }
-            Err(why) => return incomplete(id, why),
+            Err(message) => return invalid_form(id, message),
         },
     };
-    let checked = match act {
+    let checked = match action {
         RequestAction::Supersede => {
-            closing_checks::check_replacement(&desk, id, sent.replacement.as_deref()).await
+            closing_checks::check_replacement(&desk, id, form.replacement.as_deref()).await
         }
         // The `close` route also closes a request whose export is ready.
-        RequestAction::Close { .. } if seen.state == Stand::Ready && sent.confirmed.is_none() => {
-            closing_checks::check_downloaded(&desk, id, &sent.seen, sent.among.as_deref()).await
+        RequestAction::Close { .. } if version.state == Stand::Ready && form.confirmed.is_none() => {
+            closing_checks::check_downloaded(&desk, id, &form.version, form.task_position.as_deref()).await
         }
         _ => Ok(()),
     };
-    if let Err(instead) = checked {
-        return *instead;
+    if let Err(rejection) = checked {
+        return *rejection;
     }
-    let who = deeds::recorded(&visitor.user);
-    let (ledger, who, act) = (&desk.writing, &*who, &act);
-    let acted = retry_while_unavailable(LEDGER, || ledger.apply_action_if_unchanged(id, who, act, seen)).await;
-    match acted {
+    let actor = deeds::actor_id(&user.name);
+    let (ledger, actor, action) = (&desk.writer, &*actor, &action);
+    let outcome = retry_while_unavailable(LEDGER_TIMEOUT, || ledger.apply_action_if_unchanged(id, actor, action, version)).await;
+    match outcome {
         Ok(ConditionalOutcome::Attempted(ActionOutcome::Applied | ActionOutcome::AlreadyApplied)) => {
-            if matches!(act, RequestAction::Approve | RequestAction::Retry) {
-                desk.waker.notify();
+            if matches!(action, RequestAction::Approve | RequestAction::Retry) {
+                desk.notifier.notify();
             }
-            onwards(&desk, &visitor, id, sent.among.as_deref()).await
+            redirect_to_next_task(&desk, &user, id, form.task_position.as_deref()).await
         }
         Ok(ConditionalOutcome::Attempted(ActionOutcome::TooLate)) => too_late(id),
-        Ok(ConditionalOutcome::Attempted(ActionOutcome::NotFound)) => request::unknown(),
-        Ok(ConditionalOutcome::Attempted(ActionOutcome::SelfApprovalDenied)) => undone(id, words::ANOTHER),
-        Ok(ConditionalOutcome::Conflict(by)) => moved(id, by.as_ref(), &visitor, Timestamp::now()),
-        Err(e) => uncertain(id, &e),
+        Ok(ConditionalOutcome::Attempted(ActionOutcome::NotFound)) => request::request_not_found(),
+        Ok(ConditionalOutcome::Attempted(ActionOutcome::SelfApprovalDenied)) => conflict(id, words::NEEDS_OTHER_APPROVER),
+        Ok(ConditionalOutcome::Conflict(last_event)) => version_conflict(id, last_event.as_ref(), &user, Timestamp::now()),
+        Err(e) => outcome_unknown(id, &e),
     }
 }
 
 /// Parses an action that depends only on the form, not on the stored request.
-fn said(deed: &str, sent: &Sent) -> Result<RequestAction, &'static str> {
+fn parse_action(action_name: &str, form: &ActionForm) -> Result<RequestAction, &'static str> {
     // Treat an empty field as missing.
-    let given = |field: &Option<String>| {
+    let non_empty = |field: &Option<String>| {
         let text = field.as_deref().map(str::trim);
         text.filter(|text| !text.is_empty()).map(str::to_owned)
     };
-    Ok(match deed {
+    Ok(match action_name {
         "approve" => RequestAction::Approve,
         "withdraw" => RequestAction::Withdraw,
         "retry" => RequestAction::Retry,
         "supersede" => RequestAction::Supersede,
         "hand-over" => RequestAction::Close { outcome: None },
         "letter" => {
-            let letter = sent.letter.as_deref().and_then(of_word);
+            let letter = form.letter.as_deref().and_then(from_wire_name);
             RequestAction::Letter {
                 letter: letter.ok_or("The form does not specify which letter you sent.")?,
             }
         }
         "close" => {
-            let outcome = given(&sent.outcome);
-            let known = outcome
+            let outcome = non_empty(&form.outcome);
+            let is_valid = outcome
                 .as_deref()
                 .is_none_or(|o| ["done", "nobody-found"].contains(&o));
-            if !known {
+            if !is_valid {
                 return Err("The form does not specify a valid outcome for the request.");
             }
             RequestAction::Close { outcome }
         }
         _ => {
-            let reason = sent.reason.as_deref().and_then(of_word);
+            let reason = form.reason.as_deref().and_then(from_wire_name);
             let reason: RefusalReason = reason.ok_or("Select a reason for the denial.")?;
-            let section = given(&sent.section).filter(|_| reason == RefusalReason::Exempt);
+            let section = non_empty(&form.section).filter(|_| reason == RefusalReason::Exempt);
             if reason == RefusalReason::Exempt && !section.as_deref().is_some_and(is_legal_citation) {
                 return Err(
                     "Enter the legal provision for the exemption, such as Civ. Code 1798.105(d)(8).",
@@ -212,107 +212,107 @@ fn said(deed: &str, sent: &Sent) -> Result<RequestAction, &'static str> {
 }
 
 /// Builds an extension to the latest deadline that the request's laws permit.
-async fn extension(desk: &Desk, id: Uuid, sent: &Sent) -> Result<RequestAction, Box<Response>> {
-    let reason = sent.reason.as_deref();
+async fn build_extension(desk: &Desk, id: Uuid, form: &ActionForm) -> Result<RequestAction, Box<Response>> {
+    let reason = form.reason.as_deref();
     let reason = reason.filter(|r| ["complexity", "number-of-requests", "other"].contains(r));
     let reason =
-        reason.ok_or_else(|| Box::new(incomplete(id, "Select a reason for the extension.")))?;
-    let case = match desk.ledger.get_request(id).await {
-        Ok(read) => read.value.ok_or_else(|| Box::new(request::unknown()))?,
-        Err(e) => return Err(Box::new(away(&e))),
+        reason.ok_or_else(|| Box::new(invalid_form(id, "Select a reason for the extension.")))?;
+    let details = match desk.reader.get_request(id).await {
+        Ok(result) => result.value.ok_or_else(|| Box::new(request::request_not_found()))?,
+        Err(e) => return Err(Box::new(ledger_unavailable(&e))),
     };
     // The audit log may show that the extension notice was sent earlier.
-    let told = told_of_extension(&case.history, Timestamp::now());
-    let to = match case.view.extended_to {
+    let notified_at = extension_notice_time(&details.history, Timestamp::now());
+    let new_deadline = match details.view.extended_to {
         // The ledger distinguishes a resubmitted form from a second extension.
-        Some(to) => to,
-        None => extended_deadline(&case.view, told, told).map_err(|why| {
-            let why = format!("The response deadline cannot be extended: {why}.");
-            Box::new(undone(id, why))
+        Some(new_deadline) => new_deadline,
+        None => extended_deadline(&details.view, notified_at, notified_at).map_err(|error| {
+            let error = format!("The response deadline cannot be extended: {error}.");
+            Box::new(conflict(id, error))
         })?,
     };
     Ok(RequestAction::Extend {
-        to,
+        to: new_deadline,
         reason: reason.to_owned(),
     })
 }
 
 /// Redirects to the next request with the same kind of task, or back to this request if there is
 /// none.
-async fn onwards(desk: &Desk, visitor: &Visitor, id: Uuid, among: Option<&str>) -> Response {
-    let here = among.and_then(|among| {
-        let (work, place) = among.split_once('.')?;
-        Some((of_word::<TaskKind>(work)?, place_of(place)?))
+async fn redirect_to_next_task(desk: &Desk, user: &User, id: Uuid, task_position: Option<&str>) -> Response {
+    let position = task_position.and_then(|task_position| {
+        let (task, cursor) = task_position.split_once('.')?;
+        Some((from_wire_name::<TaskKind>(task)?, decode_cursor(cursor)?))
     });
-    let Some((work, after)) = here.filter(|_| visitor.may.list) else {
-        return see(&format!("/requests/{id}?done={id}"));
+    let Some((task, after)) = position.filter(|_| user.permissions.list) else {
+        return redirect(&format!("/requests/{id}?done={id}"));
     };
     // Try later tasks first, then wrap around to those that were skipped.
     for after in [Some(after), None] {
-        let Ok(list) = desk.ledger.list_tasks(&[work], after, 2).await else {
+        let Ok(list) = desk.reader.list_tasks(&[task], after, 2).await else {
             break;
         };
         // A lagging standby may still list the completed task.
         if let Some(next) = list.value.entries.iter().find(|entry| entry.id != id) {
-            return see(&format!("/requests/{}?done={id}", next.id));
+            return redirect(&format!("/requests/{}?done={id}", next.id));
         }
     }
-    see(&format!("/requests/{id}?done={id}"))
+    redirect(&format!("/requests/{id}?done={id}"))
 }
 
 /// Handles a GET of an action's URL, which happens when the user opens the URL of a form's result
 /// page.
-pub(super) async fn to_request(Path((id, _)): Path<(String, String)>) -> Response {
+pub(super) async fn redirect_to_request(Path((id, _)): Path<(String, String)>) -> Response {
     match id.parse::<Uuid>() {
-        Ok(id) => see(&format!("/requests/{id}")),
-        Err(_) => nowhere().await,
+        Ok(id) => redirect(&format!("/requests/{id}")),
+        Err(_) => page_not_found().await,
     }
 }
 
 /// Handles a GET of the bulk action URL.
-pub(super) async fn to_list() -> Response {
-    see("/")
+pub(super) async fn redirect_to_tasks() -> Response {
+    redirect("/")
 }
 
-pub(super) fn see(place: &str) -> Response {
-    (StatusCode::SEE_OTHER, [(header::LOCATION, place)]).into_response()
+pub(super) fn redirect(location: &str) -> Response {
+    (StatusCode::SEE_OTHER, [(header::LOCATION, location)]).into_response()
 }
 
 /// Reports that the request changed after the page was loaded.
-fn moved(id: Uuid, by: Option<&AuditEvent>, visitor: &Visitor, now: Timestamp) -> Response {
-    let what = match by {
-        Some(deed) => {
-            let who = deeds::who(deed, &visitor.user);
-            format!("{who} {} {}.", deeds::what(deed), deeds::ago(deed.at, now))
+fn version_conflict(id: Uuid, last_event: Option<&AuditEvent>, user: &User, now: Timestamp) -> Response {
+    let message = match last_event {
+        Some(event) => {
+            let actor = deeds::describe_actor(event, &user.name);
+            format!("{actor} {} {}.", deeds::describe_action(event), deeds::format_relative_time(event.at, now))
         }
         None => "The status of the request changed after you opened the page.".to_owned(),
     };
-    undone(id, what)
+    conflict(id, message)
 }
 
 fn too_late(id: Uuid) -> Response {
-    let why = "This action is no longer available. The request is closed or processing has started, and deleted data cannot be restored.";
-    undone(id, why)
+    let message = "This action is no longer available. The request is closed or processing has started, and deleted data cannot be restored.";
+    conflict(id, message)
 }
 
-pub(super) fn incomplete(id: Uuid, why: &str) -> Response {
-    back_to(id, Notice::new("No changes were made").says(why)).answer(StatusCode::BAD_REQUEST)
+pub(super) fn invalid_form(id: Uuid, message: &str) -> Response {
+    with_back_links(id, Notice::new("No changes were made").paragraph(message)).respond(StatusCode::BAD_REQUEST)
 }
 
-fn undone(id: Uuid, why: impl Into<String>) -> Response {
-    back_to(id, Notice::new("No changes were made").says(why)).answer(StatusCode::CONFLICT)
+fn conflict(id: Uuid, message: impl Into<String>) -> Response {
+    with_back_links(id, Notice::new("No changes were made").paragraph(message)).respond(StatusCode::CONFLICT)
 }
 
-fn uncertain(id: Uuid, e: &LedgerError) -> Response {
+fn outcome_unknown(id: Uuid, e: &LedgerError) -> Response {
     warn!(error = %e, "failed to confirm an action on a request");
-    let notice = Notice::new("The action could not be confirmed").says(
+    let notice = Notice::new("The action could not be confirmed").paragraph(
         "The ledger did not respond in time, so the action may or may not have been applied. Go back and try again. The action \
          is never applied twice.",
     );
-    back_to(id, notice).answer(StatusCode::SERVICE_UNAVAILABLE)
+    with_back_links(id, notice).respond(StatusCode::SERVICE_UNAVAILABLE)
 }
 
-fn back_to(id: Uuid, notice: Notice) -> Notice {
+fn with_back_links(id: Uuid, notice: Notice) -> Notice {
     notice
         .link(format!("/requests/{id}"), "View the request")
         .link("/", "Go to tasks")
@@ -322,10 +322,10 @@ fn back_to(id: Uuid, notice: Notice) -> Notice {
 mod tests {
     use super::*;
 
-    fn sent(reason: &str, section: &str) -> Sent {
-        Sent {
-            seen: String::new(),
-            among: None,
+    fn denial_form(reason: &str, section: &str) -> ActionForm {
+        ActionForm {
+            version: String::new(),
+            task_position: None,
             reason: Some(reason.to_owned()),
             section: Some(section.to_owned()),
             outcome: None,
@@ -336,21 +336,21 @@ mod tests {
     }
 
     #[test]
-    fn how_a_request_was_shown_is_read_back() {
-        let was = RequestVersion {
+    fn request_version_round_trips() {
+        let version = RequestVersion {
             state: Stand::AwaitingApproval,
             last_entry_id: 17,
         };
-        assert_eq!(shown(was), "awaiting-approval.17");
-        assert_eq!(seen(&shown(was)), Some(was));
-        for wrong in ["", "open", "open.", "open.-1", "nothing.0", "open.0.1"] {
-            assert_eq!(seen(wrong), None, "{wrong}");
+        assert_eq!(encode_version(version), "awaiting-approval.17");
+        assert_eq!(decode_version(&encode_version(version)), Some(version));
+        for invalid in ["", "open", "open.", "open.-1", "nothing.0", "open.0.1"] {
+            assert_eq!(decode_version(invalid), None, "{invalid}");
         }
     }
 
     #[test]
-    fn a_refusal_has_a_reason_that_counts_and_no_sentence() {
-        let refused = |reason, section| said("refuse", &sent(reason, section));
+    fn denial_requires_known_reason_and_rejects_free_text() {
+        let refused = |reason, section| parse_action("refuse", &denial_form(reason, section));
         let exempt = Refusal {
             reason: RefusalReason::Exempt,
             section: Some("Civ. Code 1798.105(d)(8)".to_owned()),
@@ -359,11 +359,11 @@ mod tests {
             refused("exempt", " Civ. Code 1798.105(d)(8) "),
             Ok(RequestAction::Refuse(exempt))
         );
-        let unknown = Refusal {
+        let not_verifiable = Refusal {
             reason: RefusalReason::NotVerifiable,
             section: None,
         };
-        assert_eq!(refused("not-verifiable", "x"), Ok(RequestAction::Refuse(unknown)));
+        assert_eq!(refused("not-verifiable", "x"), Ok(RequestAction::Refuse(not_verifiable)));
         for section in [
             "",
             "she is a friend",

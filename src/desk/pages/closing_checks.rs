@@ -8,20 +8,20 @@ use domicile_ledger::desk::RequestDetails;
 use domicile_ledger::model::RequestState;
 use uuid::Uuid;
 
-use super::act::incomplete;
-use super::{away, failed, request};
+use super::act::invalid_form;
+use super::{ledger_unavailable, render_failed, request};
 use crate::state::Desk;
 
 #[derive(Template)]
 #[template(path = "confirm_delivery.html")]
 struct DeliveryConfirmation<'a> {
     id: Uuid,
-    seen: &'a str,
-    among: Option<&'a str>,
+    version: &'a str,
+    task_position: Option<&'a str>,
 }
 
-async fn read_case(desk: &Desk, id: Uuid) -> Result<Option<RequestDetails>, Box<Response>> {
-    Ok(desk.ledger.get_request(id).await.map_err(|e| away(&e))?.value)
+async fn read_request(desk: &Desk, id: Uuid) -> Result<Option<RequestDetails>, Box<Response>> {
+    Ok(desk.reader.get_request(id).await.map_err(|e| ledger_unavailable(&e))?.value)
 }
 
 /// Returns a confirmation page as the error if the request's export is ready and was never
@@ -29,15 +29,15 @@ async fn read_case(desk: &Desk, id: Uuid) -> Result<Option<RequestDetails>, Box<
 pub(super) async fn check_downloaded(
     desk: &Desk,
     id: Uuid,
-    seen: &str,
-    among: Option<&str>,
+    version: &str,
+    task_position: Option<&str>,
 ) -> Result<(), Box<Response>> {
-    let case = read_case(desk, id).await?.ok_or_else(request::unknown)?;
-    if case.view.state.is_terminal() || case.history.iter().any(|deed| deed.action == "fetch") {
+    let details = read_request(desk, id).await?.ok_or_else(request::request_not_found)?;
+    if details.view.state.is_terminal() || details.history.iter().any(|event| event.action == "fetch") {
         return Ok(());
     }
-    let page = DeliveryConfirmation { id, seen, among }.render();
-    let page = page.map_err(|e| failed(&e))?;
+    let page = DeliveryConfirmation { id, version, task_position }.render();
+    let page = page.map_err(|e| render_failed(&e))?;
     Err(Box::new((StatusCode::CONFLICT, Html(page)).into_response()))
 }
 
@@ -47,15 +47,15 @@ pub(super) async fn check_replacement(
     id: Uuid,
     reference: Option<&str>,
 ) -> Result<(), Box<Response>> {
-    let reject = |message: &str| Box::new(incomplete(id, message));
+    let reject = |message: &str| Box::new(invalid_form(id, message));
     let reference = reference.and_then(|text| text.trim().parse().ok());
     let reference = reference.ok_or_else(|| {
         reject(
             "Enter the full reference of the replacement request, as shown when it was submitted.",
         )
     })?;
-    let original = read_case(desk, id).await?.ok_or_else(request::unknown)?;
-    let replacement = read_case(desk, reference).await?.ok_or_else(|| {
+    let original = read_request(desk, id).await?.ok_or_else(request::request_not_found)?;
+    let replacement = read_request(desk, reference).await?.ok_or_else(|| {
         reject("No request has this reference. Submit the replacement request first.")
     })?;
     validate_replacement(&original.view, &replacement.view).map_err(reject)

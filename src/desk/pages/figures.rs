@@ -14,25 +14,25 @@ use serde::Deserialize;
 use tracing::warn;
 
 use super::notice::Notice;
-use super::{Guest, Page, Tab, Truth, away, forbidden, misread};
-use crate::figures::{KINDS, Report, reports};
+use super::{UserExtension, Page, Tab, Freshness, ledger_unavailable, forbidden, bad_request};
+use crate::figures::{REQUEST_KINDS, MetricsReport, build_reports};
 use crate::legacy_text::Labels;
 use crate::state::Desk;
-use crate::visitor::Visitor;
+use crate::visitor::User;
 use crate::words;
 
 #[derive(Deserialize)]
-struct Asked {
+struct YearParams {
     year: Option<i16>,
 }
 
 /// Returns the year that the URL selects, by default the current one. Returns `None` if the year is
 /// invalid.
-pub(super) fn year(desk: &Desk, uri: &Uri) -> Option<(i16, ReportingYear)> {
-    let Query(asked) = Query::<Asked>::try_from_uri(uri).ok()?;
-    let this = || current_year(&desk.rules.regimes, Timestamp::now());
-    let year = asked.year.unwrap_or_else(this);
-    Some((year, ReportingYear::new(year, &desk.rules.regimes)?))
+pub(super) fn parse_year(desk: &Desk, uri: &Uri) -> Option<(i16, ReportingYear)> {
+    let Query(params) = Query::<YearParams>::try_from_uri(uri).ok()?;
+    let default_year = || current_year(&desk.workflow.regimes, Timestamp::now());
+    let year = params.year.unwrap_or_else(default_year);
+    Some((year, ReportingYear::new(year, &desk.workflow.regimes)?))
 }
 
 #[derive(Deserialize)]
@@ -46,112 +46,112 @@ pub(super) fn csv_labels(uri: &Uri) -> Result<Labels, Box<Response>> {
         Ok(None) => Ok(Labels::Legacy),
         Ok(Some(value)) if value == "standard" => Ok(Labels::Standard),
         _ => {
-            let notice = Notice::new("Invalid labels parameter").says(
+            let notice = Notice::new("Invalid labels parameter").paragraph(
                 "The only supported value is labels=standard, which makes the CSV file use the same terms as the desk. Omit the \
                  parameter to get the legacy headings and values.",
             );
-            Err(Box::new(notice.answer(StatusCode::BAD_REQUEST)))
+            Err(Box::new(notice.respond(StatusCode::BAD_REQUEST)))
         }
     }
 }
 
 #[derive(Template)]
 #[template(path = "figures.html")]
-struct Body {
+struct MetricsPage {
     year: i16,
-    kinds: [&'static str; KINDS.len()],
-    reports: Vec<Report>,
-    register: bool,
+    kinds: [&'static str; REQUEST_KINDS.len()],
+    reports: Vec<MetricsReport>,
+    can_view_register: bool,
 }
 
 pub(super) async fn page(
     State(desk): State<Arc<Desk>>,
-    Extension(visitor): Guest,
+    Extension(user): UserExtension,
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
-    let (year, reports) = match counted(&desk, &visitor, &uri, Labels::Standard).await {
-        Ok(counted) => counted,
-        Err(instead) => return *instead,
+    let (year, reports) = match load_reports(&desk, &user, &uri, Labels::Standard).await {
+        Ok(loaded) => loaded,
+        Err(rejection) => return *rejection,
     };
     let page = Page {
         title: &format!("Compliance metrics for {year}"),
         tab: Some(Tab::Figures),
-        visitor: &visitor,
-        truth: Truth::now(),
-        secret: false,
+        user: &user,
+        freshness: Freshness::now(),
+        has_personal_data: false,
     };
-    let body = Body {
+    let body = MetricsPage {
         year,
-        kinds: KINDS.map(words::kind),
+        kinds: REQUEST_KINDS.map(words::kind_label),
         reports,
-        register: visitor.may.audit,
+        can_view_register: user.permissions.audit,
     };
-    page.answer(&desk, &headers, &body)
+    page.respond(&desk, &headers, &body)
 }
 
 /// Serves the page's rows as CSV, with the law in the first column.
-pub(super) async fn table(
+pub(super) async fn download_csv(
     State(desk): State<Arc<Desk>>,
-    Extension(visitor): Guest,
+    Extension(user): UserExtension,
     uri: Uri,
 ) -> Response {
     let labels = match csv_labels(&uri) {
         Ok(labels) => labels,
-        Err(instead) => return *instead,
+        Err(rejection) => return *rejection,
     };
-    let (year, reports) = match counted(&desk, &visitor, &uri, labels).await {
-        Ok(counted) => counted,
-        Err(instead) => return *instead,
+    let (year, reports) = match load_reports(&desk, &user, &uri, labels).await {
+        Ok(loaded) => loaded,
+        Err(rejection) => return *rejection,
     };
-    let first = ["law", "requests"].map(str::to_owned).into_iter();
-    let first = first.chain(KINDS.map(|kind| labels.kind(kind)));
-    let mut rows = vec![first.collect::<Vec<_>>()];
+    let headings = ["law", "requests"].map(str::to_owned).into_iter();
+    let headings = headings.chain(REQUEST_KINDS.map(|kind| labels.kind(kind)));
+    let mut rows = vec![headings.collect::<Vec<_>>()];
     for report in reports {
-        for line in report.lines {
-            let begin = [report.title.clone(), line.label];
-            rows.push(begin.into_iter().chain(line.figures).collect());
+        for row in report.rows {
+            let prefix = [report.title.clone(), row.label];
+            rows.push(prefix.into_iter().chain(row.values).collect());
         }
     }
     match sheet::rows(rows) {
         Ok(rows) => {
             let text = format!("{}{rows}", sheet::MARK);
-            download(&format!("figures-{}-{year}", desk.workflow), text)
+            csv_response(&format!("figures-{}-{year}", desk.workflow_name), text)
         }
-        Err(e) => unwritten(&e),
+        Err(e) => csv_write_failed(&e),
     }
 }
 
-async fn counted(
+async fn load_reports(
     desk: &Desk,
-    visitor: &Visitor,
+    user: &User,
     uri: &Uri,
     labels: Labels,
-) -> Result<(i16, Vec<Report>), Box<Response>> {
-    if !visitor.may.list {
-        return Err(Box::new(forbidden(desk, visitor, "list")));
+) -> Result<(i16, Vec<MetricsReport>), Box<Response>> {
+    if !user.permissions.list {
+        return Err(Box::new(forbidden(desk, user, "list")));
     }
-    let (of, year) = year(desk, uri).ok_or_else(|| misread("/figures"))?;
+    let (year_number, year) = parse_year(desk, uri).ok_or_else(|| bad_request("/figures"))?;
     // The semaphore is never closed, so this cannot fail.
-    let _turn = desk.counting.acquire().await;
-    let tallies = desk.writing.compliance_metrics(&year).await.map_err(|e| away(&e))?;
-    Ok((of, reports(&tallies, labels)))
+    let _permit = desk.slow_query_permits.acquire().await;
+    let tallies = desk.writer.compliance_metrics(&year).await.map_err(|e| ledger_unavailable(&e))?;
+    Ok((year_number, build_reports(&tallies, labels)))
 }
 
 /// Returns `body` as an attachment named `{name}.csv`.
-pub(super) fn download(name: &str, table: impl Into<axum::body::Body>) -> Response {
-    let about = [
+pub(super) fn csv_response(name: &str, body: impl Into<axum::body::Body>) -> Response {
+    let headers = [
         (header::CONTENT_TYPE, "text/csv; charset=utf-8".to_owned()),
         (
             header::CONTENT_DISPOSITION,
             format!("attachment; filename=\"{name}.csv\""),
         ),
     ];
-    (about, table.into()).into_response()
+    (headers, body.into()).into_response()
 }
 
 /// Handles an error that should be unreachable, because the CSV is written to memory.
-pub(super) fn unwritten(e: &impl std::fmt::Display) -> Response {
+pub(super) fn csv_write_failed(e: &impl std::fmt::Display) -> Response {
     warn!(error = %e, "failed to write a CSV file");
     StatusCode::INTERNAL_SERVER_ERROR.into_response()
 }

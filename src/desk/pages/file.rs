@@ -32,229 +32,229 @@ use tracing::{info, warn};
 use uuid::Uuid;
 
 use self::duplicates::find_open_duplicate;
-use self::form::{Form, WHO, Wrong};
-use super::act::{LEDGER, word};
+use self::form::{SubmissionForm, IDENTIFIER_FIELD_PREFIX, FieldError};
+use super::act::{LEDGER_TIMEOUT, to_wire_name};
 use super::notice::Notice;
-use super::person::keyring;
-use super::request::{Moment, unknown};
-use super::{Choice, Guest, Page, Tab, Truth, away, forbidden, short};
-use crate::dates::{Claim, Due};
+use super::person::load_keyring;
+use super::request::{DisplayTime, request_not_found};
+use super::{FormOption, UserExtension, Page, Tab, Freshness, ledger_unavailable, forbidden, short_reference};
+use crate::dates::{DeadlineContext, DueDate};
 use crate::deeds;
 use crate::state::Desk;
-use crate::visitor::Visitor;
+use crate::visitor::User;
 use crate::words;
 
 /// How many times a new request is read while waiting for it to reach a standby.
-const TRIES: usize = 10;
-const PAUSE: Duration = Duration::from_millis(200);
+const MAX_READ_ATTEMPTS: usize = 10;
+const READ_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The form field for one identifier.
-struct Field {
+struct IdentifierField {
     /// The HTML field name.
     name: String,
     label: String,
     value: String,
-    wrong: Option<String>,
+    error: Option<String>,
     /// The targets that cannot be searched without this identifier, comma-separated.
-    needed_by: String,
+    required_by: String,
 }
 
 #[derive(Template)]
 #[template(path = "file.html")]
-struct Body<'a> {
+struct SubmitPage<'a> {
     /// The reason why the previous submission failed.
-    said: Option<String>,
-    wrong: &'a [Wrong],
-    key: &'a str,
-    kinds: Vec<Choice>,
+    alert: Option<String>,
+    errors: &'a [FieldError],
+    idempotency_key: &'a str,
+    kinds: Vec<FormOption>,
     /// Empty if the workflow has only one law.
-    laws: Vec<Choice>,
+    laws: Vec<FormOption>,
     received: &'a str,
-    channels: Vec<Choice>,
-    who: Vec<Field>,
+    channels: Vec<FormOption>,
+    identifiers: Vec<IdentifierField>,
     /// The state of the checkbox for incomplete requests. `None` if every identifier satisfies all targets on its own.
     incomplete: Option<bool>,
     message: &'a str,
     max_message_chars: usize,
 }
 
-impl Body<'_> {
-    fn why(&self, field: &str) -> Option<&str> {
-        let mut wrong = self.wrong.iter();
-        wrong.find(|w| w.field == field).map(|w| w.why.as_str())
+impl SubmitPage<'_> {
+    fn field_error(&self, field: &str) -> Option<&str> {
+        let mut errors = self.errors.iter();
+        errors.find(|error| error.field == field).map(|error| error.message.as_str())
     }
 }
 
 #[derive(Default, Deserialize)]
-pub(super) struct Wanted {
+pub(super) struct SubmitParams {
     /// The request to replace because it lacks an identifier.
-    again: Option<Uuid>,
+    #[serde(rename = "again")] replaces: Option<Uuid>,
 }
 
 pub(super) async fn page(
     State(desk): State<Arc<Desk>>,
-    Extension(visitor): Guest,
-    wanted: Result<Query<Wanted>, QueryRejection>,
+    Extension(user): UserExtension,
+    params: Result<Query<SubmitParams>, QueryRejection>,
     headers: HeaderMap,
 ) -> Response {
-    if let Some(instead) = closed(&desk, &visitor) {
-        return instead;
+    if let Some(rejection) = submission_rejection(&desk, &user) {
+        return rejection;
     }
-    let mut form = Form::new(new_key());
-    let again = wanted.ok().and_then(|Query(wanted)| wanted.again);
-    if let Some(first) = again.filter(|_| visitor.may.get) {
-        match desk.ledger.get_request(first).await {
-            Ok(read) => {
-                if let Some(case) = read.value {
-                    form.ask_again(&case.view);
+    let mut form = SubmissionForm::new(new_idempotency_key());
+    let replaces = params.ok().and_then(|Query(params)| params.replaces);
+    if let Some(original_id) = replaces.filter(|_| user.permissions.get) {
+        match desk.reader.get_request(original_id).await {
+            Ok(result) => {
+                if let Some(details) = result.value {
+                    form.prefill_from(&details.view);
                 }
             }
-            Err(e) => return away(&e),
+            Err(e) => return ledger_unavailable(&e),
         }
     }
-    show(&desk, &visitor, &headers, &form, None, &[])
+    render_form(&desk, &user, &headers, &form, None, &[])
 }
 
 /// Returns an error page if the user may not submit requests or the workflow is being deleted.
-pub(super) fn closed(desk: &Desk, visitor: &Visitor) -> Option<Response> {
-    if !visitor.may.create {
-        return Some(forbidden(desk, visitor, "create"));
+pub(super) fn submission_rejection(desk: &Desk, user: &User) -> Option<Response> {
+    if !user.permissions.create {
+        return Some(forbidden(desk, user, "create"));
     }
-    let why =
+    let message =
         "This workflow is being deleted. If that is a mistake, contact the workflow administrator.";
-    desk.closing.then(|| {
+    desk.rejects_new_requests.then(|| {
         Notice::new("New requests are not accepted")
-            .says(why)
+            .paragraph(message)
             .link("/", "Go to tasks")
-            .answer(StatusCode::SERVICE_UNAVAILABLE)
+            .respond(StatusCode::SERVICE_UNAVAILABLE)
     })
 }
 
-fn new_key() -> String {
+fn new_idempotency_key() -> String {
     Uuid::new_v4().simple().to_string()
 }
 
-pub(super) async fn file(
+pub(super) async fn submit_request(
     State(desk): State<Arc<Desk>>,
-    Extension(visitor): Guest,
+    Extension(user): UserExtension,
     headers: HeaderMap,
-    RawForm(sent): RawForm,
+    RawForm(body): RawForm,
 ) -> Response {
-    if let Some(instead) = closed(&desk, &visitor) {
-        return instead;
+    if let Some(rejection) = submission_rejection(&desk, &user) {
+        return rejection;
     }
-    let mut form = Form::read(&sent);
-    let again = |form: &Form, status: StatusCode, said: &str, wrong: &[Wrong]| {
-        let page = show(&desk, &visitor, &headers, form, Some(said), wrong);
+    let mut form = SubmissionForm::parse(&body);
+    let form_with_error = |form: &SubmissionForm, status: StatusCode, alert: &str, errors: &[FieldError]| {
+        let page = render_form(&desk, &user, &headers, form, Some(alert), errors);
         (status, page).into_response()
     };
-    let prepared = match prepared(&desk, &visitor, &form) {
+    let prepared = match validate_and_encrypt(&desk, &user, &form) {
         Ok(prepared) => prepared,
-        Err(Refused::Wrong(wrong)) => {
-            let said = "The request was not submitted. Correct the following:";
-            return again(&form, StatusCode::UNPROCESSABLE_ENTITY, said, &wrong);
+        Err(PrepareError::InvalidFields(errors)) => {
+            let alert = "The request was not submitted. Correct the following:";
+            return form_with_error(&form, StatusCode::UNPROCESSABLE_ENTITY, alert, &errors);
         }
-        Err(Refused::Instead(response)) => return *response,
+        Err(PrepareError::Rejected(response)) => return *response,
     };
     let id = prepared.submission.id;
-    match file_all(&desk, &visitor, &[prepared.encrypted])
+    match submit_batch(&desk, &user, &[prepared.encrypted])
         .await
         .as_deref()
     {
-        Ok([SubmitResult::Created]) => see(
+        Ok([SubmitResult::Created]) => redirect_to_receipt(
             id,
-            find_open_duplicate(&desk, &visitor, &prepared.submission, id).await,
+            find_open_duplicate(&desk, &user, &prepared.submission, id).await,
         ),
-        Ok([SubmitResult::Duplicate(first)]) => see(
-            *first,
-            find_open_duplicate(&desk, &visitor, &prepared.submission, *first).await,
+        Ok([SubmitResult::Duplicate(existing_id)]) => redirect_to_receipt(
+            *existing_id,
+            find_open_duplicate(&desk, &user, &prepared.submission, *existing_id).await,
         ),
-        Ok([SubmitResult::Conflict(first)]) => {
-            let said = format!(
+        Ok([SubmitResult::Conflict(existing_id)]) => {
+            let alert = format!(
                 "You already submitted this form as request {}, with different values. That request is unchanged, and the new \
                  values were not saved. To create a separate request with the new values, submit the form again.",
-                short(*first)
+                short_reference(*existing_id)
             );
-            form.key = new_key();
-            again(&form, StatusCode::CONFLICT, &said, &[])
+            form.idempotency_key = new_idempotency_key();
+            form_with_error(&form, StatusCode::CONFLICT, &alert, &[])
         }
         other => {
             if let Err(e) = other {
                 warn!(error = %e, "failed to confirm the submission of a request");
             }
-            let said = "The ledger did not respond in time, so the request may or may not have been saved. Submit the form \
+            let alert = "The ledger did not respond in time, so the request may or may not have been saved. Submit the form \
                 again. This does not create a duplicate.";
-            again(&form, StatusCode::SERVICE_UNAVAILABLE, said, &[])
+            form_with_error(&form, StatusCode::SERVICE_UNAVAILABLE, alert, &[])
         }
     }
 }
 
-enum Refused {
-    Wrong(Vec<Wrong>),
-    Instead(Box<Response>),
+enum PrepareError {
+    InvalidFields(Vec<FieldError>),
+    Rejected(Box<Response>),
 }
 
-fn prepared(desk: &Desk, visitor: &Visitor, form: &Form) -> Result<PreparedSubmission, Refused> {
+fn validate_and_encrypt(desk: &Desk, user: &User, form: &SubmissionForm) -> Result<PreparedSubmission, PrepareError> {
     let request = form
-        .request(&desk.rules, Timestamp::now(), |kind, laws| {
-            desk.takes_another(kind, laws)
+        .to_request(&desk.workflow, Timestamp::now(), |kind, laws| {
+            desk.requires_two_person_approval(kind, laws)
         })
-        .map_err(Refused::Wrong)?;
-    let keyring = keyring(desk, "/file").map_err(Refused::Instead)?;
-    let key = scoped_idempotency_key(&deeds::recorded(&visitor.user), &form.key);
-    let sent = if form.incomplete {
+        .map_err(PrepareError::InvalidFields)?;
+    let keyring = load_keyring(desk, "/file").map_err(PrepareError::Rejected)?;
+    let key = scoped_idempotency_key(&deeds::actor_id(&user.name), &form.idempotency_key);
+    let mode = if form.incomplete {
         SubmissionMode::Incomplete
     } else {
         SubmissionMode::Single
     };
-    prepare_submission(request, sent, Some(key), &desk.rules, &keyring).map_err(|problem| {
+    prepare_submission(request, mode, Some(key), &desk.workflow, &keyring).map_err(|problem| {
         if problem.faults.is_empty() {
-            let notice = Notice::new("The request was not submitted").says(problem.detail);
+            let notice = Notice::new("The request was not submitted").paragraph(problem.detail);
             let notice = notice.link("/file", "Back");
-            Refused::Instead(Box::new(notice.answer(StatusCode::SERVICE_UNAVAILABLE)))
+            PrepareError::Rejected(Box::new(notice.respond(StatusCode::SERVICE_UNAVAILABLE)))
         } else {
-            Refused::Wrong(problem.faults.iter().map(Wrong::of).collect())
+            PrepareError::InvalidFields(problem.faults.iter().map(FieldError::from_fault).collect())
         }
     })
 }
 
 /// Submits requests in one batch and records the user in the audit log. The caller must check the
 /// user's permission.
-pub(super) async fn file_all(
+pub(super) async fn submit_batch(
     desk: &Desk,
-    visitor: &Visitor,
-    sealed: &[EncryptedSubmission],
+    user: &User,
+    encrypted: &[EncryptedSubmission],
 ) -> Result<Vec<SubmitResult>, LedgerError> {
-    let who = deeds::recorded(&visitor.user);
-    let (ledger, targets, who) = (&desk.writing, &*desk.rules.targets, &*who);
-    let filed = retry_while_unavailable(LEDGER, || ledger.submit_from_desk(sealed, targets, who)).await?;
-    let each = sealed.iter().zip(&filed);
-    let new = each.filter(|(_, filed)| **filed == SubmitResult::Created);
-    let new = RequestIds(new.map(|(sealed, _)| sealed.id));
-    if !new.is_empty() {
-        info!(request = %new, "request accepted");
-        desk.waker.notify();
+    let actor = deeds::actor_id(&user.name);
+    let (ledger, targets, actor) = (&desk.writer, &*desk.workflow.targets, &*actor);
+    let results = retry_while_unavailable(LEDGER_TIMEOUT, || ledger.submit_from_desk(encrypted, targets, actor)).await?;
+    let pairs = encrypted.iter().zip(&results);
+    let created = pairs.filter(|(_, results)| **results == SubmitResult::Created);
+    let created = RequestIds(created.map(|(encrypted, _)| encrypted.id));
+    if !created.is_empty() {
+        info!(request = %created, "request accepted");
+        desk.notifier.notify();
     }
-    Ok(filed)
+    Ok(results)
 }
 
-fn see(id: Uuid, duplicate: Option<Uuid>) -> Response {
+fn redirect_to_receipt(id: Uuid, duplicate: Option<Uuid>) -> Response {
     let query = duplicate.map(|other| format!("?duplicate={other}"));
-    let place = format!("/filed/{id}{}", query.unwrap_or_default());
-    (StatusCode::SEE_OTHER, [(header::LOCATION, place)]).into_response()
+    let location = format!("/filed/{id}{}", query.unwrap_or_default());
+    (StatusCode::SEE_OTHER, [(header::LOCATION, location)]).into_response()
 }
 
-fn show(
+fn render_form(
     desk: &Desk,
-    visitor: &Visitor,
+    user: &User,
     headers: &HeaderMap,
-    form: &Form,
-    said: Option<&str>,
-    wrong: &[Wrong],
+    form: &SubmissionForm,
+    alert: Option<&str>,
+    errors: &[FieldError],
 ) -> Response {
-    let choice = |value: String, label: &str, chosen: &str| {
-        let is_chosen = value == chosen;
-        Choice::new(value, label, is_chosen)
+    let option = |value: String, label: &str, selected: &str| {
+        let is_selected = value == selected;
+        FormOption::new(value, label, is_selected)
     };
     let kinds = [PrivacyRequestKind::Deletion, PrivacyRequestKind::Access, PrivacyRequestKind::Correction, PrivacyRequestKind::OptOut];
     let channels = [
@@ -264,48 +264,48 @@ fn show(
         Channel::Registry,
     ];
     let regimes = desk
-        .rules
+        .workflow
         .regimes
         .iter()
-        .filter(|_| desk.rules.regimes.len() > 1);
-    let targets = &desk.rules.targets;
-    let who = desk.identifiers.iter().map(|identifier| {
-        let name = format!("{WHO}{identifier}");
-        let needs = targets
+        .filter(|_| desk.workflow.regimes.len() > 1);
+    let targets = &desk.workflow.targets;
+    let identifier_fields = desk.identifiers.iter().map(|identifier| {
+        let name = format!("{IDENTIFIER_FIELD_PREFIX}{identifier}");
+        let requiring = targets
             .iter()
             .filter(|t| t.system.requirements().requires(identifier));
-        let needed_by: Vec<&str> = needs.map(|t| t.name.as_str()).collect();
-        Field {
-            wrong: wrong
+        let required_by: Vec<&str> = requiring.map(|t| t.name.as_str()).collect();
+        IdentifierField {
+            error: errors
                 .iter()
-                .find(|w| w.field == name)
-                .map(|w| w.why.clone()),
-            value: form.who.get(identifier).cloned().unwrap_or_default(),
+                .find(|error| error.field == name)
+                .map(|error| error.message.clone()),
+            value: form.identifiers.get(identifier).cloned().unwrap_or_default(),
             label: desk.identifier_labels.label(identifier),
-            needed_by: needed_by.join(", "),
+            required_by: required_by.join(", "),
             name,
         }
     });
     let can_be_incomplete = targets.iter().any(|target| {
         let requirements = target.system.requirements();
-        let mut each = desk.identifiers.iter();
-        each.any(|only| requirements.missing(|name| name == only).is_some())
+        let mut identifiers = desk.identifiers.iter();
+        identifiers.any(|only| requirements.missing(|name| name == only).is_some())
     });
-    let body = Body {
-        said: said.map(str::to_owned),
-        wrong,
-        key: &form.key,
+    let body = SubmitPage {
+        alert: alert.map(str::to_owned),
+        errors,
+        idempotency_key: &form.idempotency_key,
         kinds: kinds
-            .map(|kind| choice(word(&kind), words::kind(kind), &form.kind))
+            .map(|kind| option(to_wire_name(&kind), words::kind_label(kind), &form.kind))
             .into(),
         laws: regimes
-            .map(|law| choice(word(law), rules(*law).title, &form.law))
+            .map(|law| option(to_wire_name(law), rules(*law).title, &form.law))
             .collect(),
         received: &form.received,
         channels: channels
-            .map(|channel| choice(word(&channel), words::channel(channel), &form.channel))
+            .map(|channel| option(to_wire_name(&channel), words::channel_label(channel), &form.channel))
             .into(),
-        who: who.collect(),
+        identifiers: identifier_fields.collect(),
         incomplete: can_be_incomplete.then_some(form.incomplete),
         message: &form.message,
         max_message_chars: MAX_MESSAGE_CHARS,
@@ -313,23 +313,23 @@ fn show(
     let page = Page {
         title: "New request",
         tab: Some(Tab::File),
-        visitor,
-        truth: Truth::now(),
-        secret: true,
+        user,
+        freshness: Freshness::now(),
+        has_personal_data: true,
     };
-    page.answer(desk, headers, &body)
+    page.respond(desk, headers, &body)
 }
 
 /// The confirmation page, with the reference for the requester and the deadline.
 #[derive(Template)]
 #[template(path = "filed.html")]
-struct Receipt {
+struct ReceiptPage {
     id: Uuid,
-    due: Due,
-    acknowledge_by: Option<Moment>,
+    due: DueDate,
+    acknowledge_by: Option<DisplayTime>,
     /// Whether another user must approve the request.
-    waits: bool,
-    may_get: bool,
+    needs_approval: bool,
+    can_view_request: bool,
     duplicate: Option<Uuid>,
 }
 
@@ -339,58 +339,58 @@ pub(super) struct ReceiptParams {
     duplicate: Option<Uuid>,
 }
 
-pub(super) async fn filed(
+pub(super) async fn receipt_page(
     State(desk): State<Arc<Desk>>,
-    Extension(visitor): Guest,
+    Extension(user): UserExtension,
     Path(id): Path<String>,
     params: Result<Query<ReceiptParams>, QueryRejection>,
     headers: HeaderMap,
 ) -> Response {
     let Ok(id) = id.parse::<Uuid>() else {
-        return unknown();
+        return request_not_found();
     };
-    let case = match just_filed(&desk, id).await {
-        Ok(Some(case)) => case,
-        Ok(None) => return unknown(),
-        Err(e) => return away(&e),
+    let details = match read_new_request(&desk, id).await {
+        Ok(Some(details)) => details,
+        Ok(None) => return request_not_found(),
+        Err(e) => return ledger_unavailable(&e),
     };
     // Without the verb `get`, users can see only the requests that they submitted.
-    if !visitor.may.get && !deeds::filed_by(&visitor.user, &case.history) {
-        return forbidden(&desk, &visitor, "get");
+    if !user.permissions.get && !deeds::is_submitted_by(&user.name, &details.history) {
+        return forbidden(&desk, &user, "get");
     }
-    let view = case.view;
-    let claim = Claim {
+    let view = details.view;
+    let context = DeadlineContext {
         kind: view.kind,
         regimes: &view.regimes,
-        received: view.received_at,
+        received_at: view.received_at,
         extended: view.extended_to.is_some(),
     };
-    let body = Receipt {
+    let body = ReceiptPage {
         id,
-        due: claim.due(view.deadline(), Timestamp::now()),
-        acknowledge_by: view.acknowledge_by.map(Moment::from),
-        waits: view.state == Stand::AwaitingApproval,
-        may_get: visitor.may.get,
+        due: context.due_date(view.deadline(), Timestamp::now()),
+        acknowledge_by: view.acknowledge_by.map(DisplayTime::from),
+        needs_approval: view.state == Stand::AwaitingApproval,
+        can_view_request: user.permissions.get,
         duplicate: params.ok().and_then(|Query(params)| params.duplicate),
     };
     let page = Page {
-        title: &format!("Request {} submitted", short(id)),
+        title: &format!("Request {} submitted", short_reference(id)),
         tab: Some(Tab::File),
-        visitor: &visitor,
-        truth: Truth::now(),
-        secret: false,
+        user: &user,
+        freshness: Freshness::now(),
+        has_personal_data: false,
     };
-    page.answer(&desk, &headers, &body)
+    page.respond(&desk, &headers, &body)
 }
 
 /// Reads a request that was just committed on the primary, retrying while the standby that responds
 /// lacks it.
-async fn just_filed(desk: &Desk, id: Uuid) -> Result<Option<RequestDetails>, LedgerError> {
-    for _ in 1..TRIES {
-        if let Some(case) = desk.ledger.get_request(id).await?.value {
-            return Ok(Some(case));
+async fn read_new_request(desk: &Desk, id: Uuid) -> Result<Option<RequestDetails>, LedgerError> {
+    for _ in 1..MAX_READ_ATTEMPTS {
+        if let Some(details) = desk.reader.get_request(id).await?.value {
+            return Ok(Some(details));
         }
-        sleep(PAUSE).await;
+        sleep(READ_RETRY_INTERVAL).await;
     }
-    Ok(desk.ledger.get_request(id).await?.value)
+    Ok(desk.reader.get_request(id).await?.value)
 }

@@ -3,9 +3,9 @@
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 
-use super::{has, tag};
+use super::{etag_matches, compute_etag};
 
-pub(super) async fn style(headers: HeaderMap) -> Response {
+pub(super) async fn stylesheet(headers: HeaderMap) -> Response {
     let style = concat!(
         include_str!("../templates/desk.css"),
         include_str!("../templates/acts.css"),
@@ -13,11 +13,11 @@ pub(super) async fn style(headers: HeaderMap) -> Response {
         include_str!("../templates/figures.css"),
         include_str!("../templates/overview.css")
     );
-    file(&headers, "text/css", style)
+    serve_asset(&headers, "text/css", style)
 }
 
 pub(super) async fn script(headers: HeaderMap) -> Response {
-    file(
+    serve_asset(
         &headers,
         "text/javascript",
         include_str!("../templates/desk.js"),
@@ -25,7 +25,7 @@ pub(super) async fn script(headers: HeaderMap) -> Response {
 }
 
 pub(super) async fn icon(headers: HeaderMap) -> Response {
-    file(
+    serve_asset(
         &headers,
         "image/svg+xml",
         include_str!("../templates/desk.svg"),
@@ -34,16 +34,16 @@ pub(super) async fn icon(headers: HeaderMap) -> Response {
 
 /// Browsers may cache an asset but must revalidate it on every use, because another release may
 /// serve the next request.
-fn file(headers: &HeaderMap, kind: &'static str, text: &'static str) -> Response {
-    let tag = tag(text);
-    let about = [
+fn serve_asset(headers: &HeaderMap, content_type: &'static str, text: &'static str) -> Response {
+    let etag = compute_etag(text);
+    let response_headers = [
         (header::CACHE_CONTROL, "no-cache".to_owned()),
-        (header::ETAG, tag.clone()),
-        (header::CONTENT_TYPE, format!("{kind}; charset=utf-8")),
+        (header::ETAG, etag.clone()),
+        (header::CONTENT_TYPE, format!("{content_type}; charset=utf-8")),
     ];
-    if has(headers, &tag) {
-        (StatusCode::NOT_MODIFIED, about).into_response()
+    if etag_matches(headers, &etag) {
+        (StatusCode::NOT_MODIFIED, response_headers).into_response()
     } else {
-        (about, text).into_response()
+        (response_headers, text).into_response()
     }
 }

@@ -18,30 +18,30 @@ use serde::Deserialize;
 use tracing::warn;
 use uuid::Uuid;
 
-use super::act::{LEDGER, see};
-use super::person::keyring;
-use super::to_do::claim;
-use super::{Guest, Page, Tab, Truth, away, forbidden, looks, short};
-use crate::dates::full_day;
+use super::act::{LEDGER_TIMEOUT, redirect};
+use super::person::load_keyring;
+use super::to_do::deadline_context;
+use super::{UserExtension, Page, Tab, Freshness, ledger_unavailable, forbidden, looks, short_reference};
+use crate::dates::format_date;
 use crate::deeds;
 use crate::state::Desk;
 use crate::words;
 
-pub(super) struct Line {
+pub(super) struct SearchResultRow {
     pub(super) id: Uuid,
-    pub(super) short: String,
+    pub(super) short_reference: String,
     pub(super) received: String,
     pub(super) kind: &'static str,
     pub(super) status: words::Badge,
 }
 
-impl From<&RequestRow> for Line {
+impl From<&RequestRow> for SearchResultRow {
     fn from(entry: &RequestRow) -> Self {
         Self {
             id: entry.id,
-            short: short(entry.id),
-            received: full_day(claim(entry).received_on()),
-            kind: words::kind(entry.kind),
+            short_reference: short_reference(entry.id),
+            received: format_date(deadline_context(entry).receipt_date()),
+            kind: words::kind_label(entry.kind),
             status: words::status_badge(entry.state, entry.outcome.as_deref()),
         }
     }
@@ -49,54 +49,54 @@ impl From<&RequestRow> for Line {
 
 #[derive(Template)]
 #[template(path = "find.html")]
-struct Body<'a> {
+struct SubjectSearchPage<'a> {
     identifiers: &'a [String],
     identifier_labels: &'a words::IdentifierLabels,
     /// `None` before the first search.
-    found: Option<Vec<Line>>,
+    results: Option<Vec<SearchResultRow>>,
 }
 
 #[derive(Deserialize)]
-pub(super) struct Sent {
+pub(super) struct SubjectSearchForm {
     identifier: String,
     value: String,
 }
 
 /// The result of a search: its ID in the ledger, or [`RATE_LIMITED`] or [`LEDGER_UNAVAILABLE`].
 #[derive(Deserialize)]
-pub(super) struct Wanted {
-    look: Option<String>,
+pub(super) struct SearchResultParams {
+    #[serde(rename = "look")] search_id: Option<String>,
 }
 
-const MANY: &str = "many";
-const AWAY: &str = "away";
+const RATE_LIMITED: &str = "many";
+const LEDGER_UNAVAILABLE: &str = "away";
 
 pub(super) async fn page(
     State(desk): State<Arc<Desk>>,
-    Extension(visitor): Guest,
-    wanted: Result<Query<Wanted>, QueryRejection>,
+    Extension(user): UserExtension,
+    params: Result<Query<SearchResultParams>, QueryRejection>,
     headers: HeaderMap,
 ) -> Response {
-    if !visitor.may.identify {
-        return forbidden(&desk, &visitor, "identify");
+    if !user.permissions.identify {
+        return forbidden(&desk, &user, "identify");
     }
     // Fail early, before the user enters an identifier.
-    if let Err(instead) = keyring(&desk, "/") {
-        return *instead;
+    if let Err(rejection) = load_keyring(&desk, "/") {
+        return *rejection;
     }
-    let wanted = wanted.ok().and_then(|Query(wanted)| wanted.look);
-    let found = match wanted.as_deref() {
-        Some(MANY) => return looks::stopped(),
-        Some(AWAY) => {
-            return away(&LedgerError::Unavailable(
+    let params = params.ok().and_then(|Query(params)| params.search_id);
+    let results = match params.as_deref() {
+        Some(RATE_LIMITED) => return looks::limit_reached(),
+        Some(LEDGER_UNAVAILABLE) => {
+            return ledger_unavailable(&LedgerError::Unavailable(
                 "the search for a data subject failed",
             ));
         }
-        Some(look) => {
-            let who = deeds::recorded(&visitor.user);
-            match desk.writing.search_results(look.parse().unwrap_or(0), &who).await {
-                Ok(found) => found,
-                Err(e) => return away(&e),
+        Some(search_id) => {
+            let actor = deeds::actor_id(&user.name);
+            match desk.writer.search_results(search_id.parse().unwrap_or(0), &actor).await {
+                Ok(results) => results,
+                Err(e) => return ledger_unavailable(&e),
             }
         }
         None => None,
@@ -104,69 +104,69 @@ pub(super) async fn page(
     let page = Page {
         title: "Find data subject",
         tab: Some(Tab::Find),
-        visitor: &visitor,
-        truth: Truth::now(),
-        secret: false,
+        user: &user,
+        freshness: Freshness::now(),
+        has_personal_data: false,
     };
-    let body = Body {
+    let body = SubjectSearchPage {
         identifiers: &desk.identifiers,
         identifier_labels: &desk.identifier_labels,
-        found: found.map(|found| found.iter().map(Line::from).collect()),
+        results: results.map(|results| results.iter().map(SearchResultRow::from).collect()),
     };
-    page.answer(&desk, &headers, &body)
+    page.respond(&desk, &headers, &body)
 }
 
 /// Always redirects, because browsers store the form data of the page that they display.
 pub(super) async fn search(
     State(desk): State<Arc<Desk>>,
-    Extension(visitor): Guest,
-    form: Result<Form<Sent>, FormRejection>,
+    Extension(user): UserExtension,
+    form: Result<Form<SubjectSearchForm>, FormRejection>,
 ) -> Response {
-    if !visitor.may.identify {
-        return see("/find");
+    if !user.permissions.identify {
+        return redirect("/find");
     }
-    let known = |sent: &Sent| desk.identifiers.contains(&sent.identifier);
-    let Some(Form(sent)) = form.ok().filter(|Form(sent)| known(sent)) else {
-        return see("/find");
+    let is_known_identifier = |input: &SubjectSearchForm| desk.identifiers.contains(&input.identifier);
+    let Some(Form(input)) = form.ok().filter(|Form(input)| is_known_identifier(input)) else {
+        return redirect("/find");
     };
-    let Ok(keyring) = keyring(&desk, "/find") else {
-        return see("/find");
+    let Ok(keyring) = load_keyring(&desk, "/find") else {
+        return redirect("/find");
     };
-    let hashes = spellings(&sent.value);
+    let hashes = search_variants(&input.value);
     let hashes = hashes
         .iter()
-        .map(|value| keyring.hash(&sent.identifier, value));
+        .map(|value| keyring.hash(&input.identifier, value));
     let hashes: Vec<_> = hashes.collect();
-    let who = deeds::recorded(&visitor.user);
-    let (ledger, who, hashes) = (&desk.writing, &*who, &*hashes);
-    match retry_while_unavailable(LEDGER, || ledger.search_subject(hashes, who)).await {
-        Ok(Some(look)) => see(&format!("/find?look={look}")),
-        Ok(None) => see(&format!("/find?look={MANY}")),
+    let actor = deeds::actor_id(&user.name);
+    let (ledger, actor, hashes) = (&desk.writer, &*actor, &*hashes);
+    match retry_while_unavailable(LEDGER_TIMEOUT, || ledger.search_subject(hashes, actor)).await {
+        Ok(Some(search_id)) => redirect(&format!("/find?look={search_id}")),
+        Ok(None) => redirect(&format!("/find?look={RATE_LIMITED}")),
         Err(e) => {
             warn!(error = %e, "failed to search for a data subject");
-            see(&format!("/find?look={AWAY}"))
+            redirect(&format!("/find?look={LEDGER_UNAVAILABLE}"))
         }
     }
 }
 
 /// Returns the variants in which a request may contain `value`, plus their normalized forms, which
 /// match any formatting.
-fn spellings(value: &str) -> Vec<String> {
+fn search_variants(value: &str) -> Vec<String> {
     let trimmed = trim(value);
-    let small = trimmed.to_lowercase();
-    let mut all = vec![value.to_owned(), small.clone()];
-    for of in [trimmed, &small] {
-        all.extend(text_variants(of));
-        all.extend(trimmed_text_variants(of));
+    let lowercase = trimmed.to_lowercase();
+    let mut variants = vec![value.to_owned(), lowercase.clone()];
+    for text in [trimmed, &lowercase] {
+        variants.extend(text_variants(text));
+        variants.extend(trimmed_text_variants(text));
     }
-    all.extend(code_variants(trimmed));
-    all.extend(phone_variants(trimmed, None));
-    let found_by: Vec<String> = all.iter().map(|value| normalize(value)).collect();
-    all.extend(found_by);
-    all.sort_unstable();
-    all.dedup();
-    all.retain(|value| !trim(value).is_empty());
-    all
+    variants.extend(code_variants(trimmed));
+    variants.extend(phone_variants(trimmed, None));
+    let normalized: Vec<String> = variants.iter().map(|value| normalize(value)).collect();
+    variants.extend(normalized);
+    variants.sort_unstable();
+    variants.dedup();
+    variants.retain(|value| !trim(value).is_empty());
+    variants
 }
 
 #[cfg(test)]
@@ -174,11 +174,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_typed_is_looked_for_as_others_may_have_typed_it() {
-        let all = spellings(" Ada@Example.com ");
-        for way in [" Ada@Example.com ", "Ada@Example.com", "ada@example.com"] {
-            assert!(all.iter().any(|value| value == way), "{way}: {all:?}");
+    fn search_covers_case_and_whitespace_variants() {
+        let variants = search_variants(" Ada@Example.com ");
+        for variant in [" Ada@Example.com ", "Ada@Example.com", "ada@example.com"] {
+            assert!(variants.iter().any(|value| value == variant), "{variant}: {variants:?}");
         }
-        assert_eq!(spellings("  "), Vec::<String>::new());
+        assert_eq!(search_variants("  "), Vec::<String>::new());
     }
 }

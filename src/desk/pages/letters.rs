@@ -15,42 +15,42 @@ use jiff::Timestamp;
 use serde::Deserialize;
 use uuid::Uuid;
 
-use super::request::{Moment, read, unknown};
-use super::{Guest, Page, act, forbidden, person, short};
+use super::request::{DisplayTime, load_request, request_not_found};
+use super::{UserExtension, Page, act, forbidden, person, short_reference};
 use crate::deeds;
-use crate::letters::{Draft, ENGLISH, Own, REASON_PLACEHOLDER, drafts, sent};
+use crate::letters::{LetterDraft, DEFAULT_LANGUAGE, CustomTemplates, REASON_PLACEHOLDER, available_drafts, find_sent_event};
 use crate::state::Desk;
-use crate::visitor::Visitor;
+use crate::visitor::User;
 use crate::words;
 
-struct Line {
+struct LetterView {
     title: &'static str,
     text: String,
     /// The text has a placeholder for a reason, which the user must replace.
     needs_reason: bool,
     language: String,
     /// The file name of the missing template, if there is none in the selected language.
-    unwritten: Option<String>,
-    word: String,
+    missing_template: Option<String>,
+    name: String,
     /// Who marked the letter as sent, and when.
-    sent: Option<(String, Moment)>,
+    sent: Option<(String, DisplayTime)>,
 }
 
 #[derive(Template)]
 #[template(path = "letters.html")]
-struct Body {
+struct LettersPage {
     id: Uuid,
-    short: String,
-    mistakes: Vec<String>,
+    short_reference: String,
+    template_errors: Vec<String>,
     /// Empty if there is only one language.
     languages: Vec<String>,
     language: String,
-    letters: Vec<Line>,
-    seen: String,
+    letters: Vec<LetterView>,
+    version: String,
     /// Set for a final response, after which the next pending one opens.
-    among: Option<String>,
-    may_say: bool,
-    may_show_contact: bool,
+    task_position: Option<String>,
+    can_mark_sent: bool,
+    can_show_contact: bool,
     contact: Option<Identifiers>,
     identifier_labels: words::IdentifierLabels,
     /// Whether the deadline has been extended.
@@ -58,115 +58,115 @@ struct Body {
 }
 
 #[derive(Deserialize)]
-pub(super) struct Wanted {
+pub(super) struct LanguageParams {
     language: Option<String>,
 }
 
 pub(super) async fn page(
     State(desk): State<Arc<Desk>>,
-    Extension(visitor): Guest,
+    Extension(user): UserExtension,
     Path(id): Path<String>,
-    wanted: Result<Query<Wanted>, QueryRejection>,
+    params: Result<Query<LanguageParams>, QueryRejection>,
     headers: HeaderMap,
 ) -> Response {
-    let language = wanted.ok().and_then(|Query(wanted)| wanted.language);
-    render(&desk, &visitor, &id, language, None, &headers).await
+    let language = params.ok().and_then(|Query(params)| params.language);
+    render(&desk, &user, &id, language, None, &headers).await
 }
 
 /// The same page with the contact address. A POST, because the access is written to the audit log.
 pub(super) async fn page_with_contact(
     State(desk): State<Arc<Desk>>,
-    Extension(visitor): Guest,
+    Extension(user): UserExtension,
     Path(id): Path<String>,
-    wanted: Result<Query<Wanted>, QueryRejection>,
+    params: Result<Query<LanguageParams>, QueryRejection>,
     headers: HeaderMap,
 ) -> Response {
-    if !visitor.may.identify {
-        return forbidden(&desk, &visitor, "identify");
+    if !user.permissions.identify {
+        return forbidden(&desk, &user, "identify");
     }
     let Ok(request) = id.parse() else {
-        return unknown();
+        return request_not_found();
     };
-    let contact = match person::look(&desk, &visitor, request).await {
-        Ok(person) => person.identifiers.contact(),
-        Err(instead) => return *instead,
+    let contact = match person::reveal_subject(&desk, &user, request).await {
+        Ok(subject) => subject.identifiers.contact(),
+        Err(rejection) => return *rejection,
     };
-    let language = wanted.ok().and_then(|Query(wanted)| wanted.language);
-    render(&desk, &visitor, &id, language, Some(contact), &headers).await
+    let language = params.ok().and_then(|Query(params)| params.language);
+    render(&desk, &user, &id, language, Some(contact), &headers).await
 }
 
 async fn render(
     desk: &Desk,
-    visitor: &Visitor,
+    user: &User,
     id: &str,
-    wanted: Option<String>,
+    requested_language: Option<String>,
     contact: Option<Identifiers>,
     headers: &HeaderMap,
 ) -> Response {
     let now = Timestamp::now();
-    let (case, truth) = match read(desk, visitor, id, now).await {
-        Ok(read) => read,
-        Err(instead) => return *instead,
+    let (details, freshness) = match load_request(desk, user, id, now).await {
+        Ok(loaded) => loaded,
+        Err(rejection) => return *rejection,
     };
-    let id = case.view.id;
-    let own = Own::read(&desk.letters);
-    let language = language(&own, wanted.as_deref(), headers);
-    let response_pending = case.is_response_pending();
-    let line = |draft: Draft| {
-        let written = own.text(&language, &draft.names, &draft.facts);
-        let unwritten = (written.is_none() && language != ENGLISH)
-            .then(|| draft.names.last().map(|name| format!("{name}.{language}")));
-        let text = written.unwrap_or_else(|| format!("{}\n{}", draft.text, own.signature()));
-        Line {
+    let id = details.view.id;
+    let templates = CustomTemplates::load(&desk.letters_dir);
+    let language = select_language(&templates, requested_language.as_deref(), headers);
+    let response_pending = details.is_response_pending();
+    let to_view = |draft: LetterDraft| {
+        let custom_text = templates.render(&language, &draft.template_names, &draft.placeholders);
+        let missing_template = (custom_text.is_none() && language != DEFAULT_LANGUAGE)
+            .then(|| draft.template_names.last().map(|name| format!("{name}.{language}")));
+        let text = custom_text.unwrap_or_else(|| format!("{}\n{}", draft.text, templates.signature()));
+        LetterView {
             title: draft.title,
-            language: if unwritten.is_some() {
-                ENGLISH.to_owned()
+            language: if missing_template.is_some() {
+                DEFAULT_LANGUAGE.to_owned()
             } else {
                 language.clone()
             },
             needs_reason: text.contains(REASON_PLACEHOLDER),
             text,
-            unwritten: unwritten.flatten(),
-            word: act::word(&draft.letter),
-            sent: sent(&case.history, draft.letter)
-                .map(|deed| (deeds::who(deed, &visitor.user), deed.at.into())),
+            missing_template: missing_template.flatten(),
+            name: act::to_wire_name(&draft.letter),
+            sent: find_sent_event(&details.history, draft.letter)
+                .map(|event| (deeds::describe_actor(event, &user.name), event.at.into())),
         }
     };
-    let languages: Vec<String> = own.languages().into_iter().map(str::to_owned).collect();
-    let body = Body {
+    let languages: Vec<String> = templates.languages().into_iter().map(str::to_owned).collect();
+    let body = LettersPage {
         id,
-        short: short(id),
-        letters: drafts(&case.view, now).into_iter().map(line).collect(),
+        short_reference: short_reference(id),
+        letters: available_drafts(&details.view, now).into_iter().map(to_view).collect(),
         languages: if languages.len() > 1 {
             languages
         } else {
             Vec::new()
         },
-        mistakes: own.mistakes,
+        template_errors: templates.errors,
         language,
-        seen: act::shown(case.version()),
-        among: response_pending.then(|| act::among(TaskKind::Respond, &case)),
-        may_say: visitor.may.update,
-        may_show_contact: visitor.may.identify
-            && (response_pending || !case.view.state.is_terminal()),
+        version: act::encode_version(details.version()),
+        task_position: response_pending.then(|| act::encode_task_position(TaskKind::Respond, &details)),
+        can_mark_sent: user.permissions.update,
+        can_show_contact: user.permissions.identify
+            && (response_pending || !details.view.state.is_terminal()),
         contact,
         identifier_labels: desk.identifier_labels.clone(),
-        extended: case.view.extended_to.is_some(),
+        extended: details.view.extended_to.is_some(),
     };
     let page = Page {
-        title: &format!("Letters for request {}", short(id)),
+        title: &format!("Letters for request {}", short_reference(id)),
         tab: None,
-        visitor,
-        truth,
-        secret: body.contact.is_some(),
+        user,
+        freshness,
+        has_personal_data: body.contact.is_some(),
     };
-    page.answer(desk, headers, &body)
+    page.respond(desk, headers, &body)
 }
 
 /// Returns the first available of: the requested language, the browser's preferred languages, a
 /// custom language, and English.
-fn language(own: &Own, wanted: Option<&str>, headers: &HeaderMap) -> String {
-    let there = own.languages();
+fn select_language(templates: &CustomTemplates, requested: Option<&str>, headers: &HeaderMap) -> String {
+    let available = templates.languages();
     let preferred = headers.get(header::ACCEPT_LANGUAGE);
     let preferred = preferred
         .and_then(|value| value.to_str().ok())
@@ -176,8 +176,8 @@ fn language(own: &Own, wanted: Option<&str>, headers: &HeaderMap) -> String {
         // Fall back from a regional tag such as `de-AT` to its base language.
         [tag, tag.split('-').next().unwrap_or("")]
     });
-    let wanted = wanted.into_iter().chain(preferred);
-    let found = wanted.into_iter().find(|tag| there.contains(tag));
-    let first = || there.iter().find(|tag| **tag != ENGLISH).copied();
-    found.or_else(first).unwrap_or(ENGLISH).to_owned()
+    let requested = requested.into_iter().chain(preferred);
+    let found = requested.into_iter().find(|tag| available.contains(tag));
+    let first_custom = || available.iter().find(|tag| **tag != DEFAULT_LANGUAGE).copied();
+    found.or_else(first_custom).unwrap_or(DEFAULT_LANGUAGE).to_owned()
 }

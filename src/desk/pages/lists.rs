@@ -21,22 +21,22 @@ use serde::de::value::{Error, StrDeserializer};
 use uuid::Uuid;
 
 use super::refusals::{ClosedPage, list_by_outcome};
-use super::to_do::claim;
+use super::to_do::deadline_context;
 use super::{
-    Choice, Guest, PAGE, Page, Tab, Truth, away, forbidden, misread, place, place_of, short,
+    FormOption, UserExtension, PAGE_SIZE, Page, Tab, Freshness, ledger_unavailable, forbidden, bad_request, encode_cursor, decode_cursor, short_reference,
 };
-use crate::dates::{Due, moment};
-use crate::figures::KINDS;
+use crate::dates::{DueDate, format_timestamp};
+use crate::figures::REQUEST_KINDS;
 use crate::state::Desk;
 use crate::words;
 
-pub(super) const OPEN: [Stand; 4] = [
+pub(super) const OPEN_STATES: [Stand; 4] = [
     Stand::AwaitingApproval,
     Stand::Open,
     Stand::InReview,
     Stand::Ready,
 ];
-const ENDED: [Stand; 5] = [
+const CLOSED_STATES: [Stand; 5] = [
     Stand::Closed,
     Stand::NobodyFound,
     Stand::Withdrawn,
@@ -45,15 +45,15 @@ const ENDED: [Stand; 5] = [
 ];
 
 /// The filter value for refused requests, which have no state of their own.
-const REFUSED: &str = "refused";
+const REFUSED_FILTER: &str = "refused";
 
 /// The deadline filter that excludes overdue requests.
-const UPCOMING: &str = "upcoming";
+const UPCOMING_FILTER: &str = "upcoming";
 
 /// The query value, the label, and the upper bound of the deadline in days from now.
-const DUE: [(&str, &str, i64); 5] = [
+const DEADLINE_FILTERS: [(&str, &str, i64); 5] = [
     ("late", "Overdue", 0),
-    (UPCOMING, "Due in the next 7 days", 7),
+    (UPCOMING_FILTER, "Due in the next 7 days", 7),
     ("day", "Overdue or due in 24 hours", 1),
     ("week", "Overdue or due in 7 days", 7),
     ("month", "Overdue or due in 30 days", 30),
@@ -61,7 +61,7 @@ const DUE: [(&str, &str, i64); 5] = [
 
 /// The query string. The form sends an empty value for an unset filter.
 #[derive(Debug, Default, Deserialize)]
-struct Asked {
+struct ListParams {
     #[serde(default)]
     state: String,
     #[serde(default)]
@@ -72,84 +72,84 @@ struct Asked {
     after: String,
 }
 
-impl Asked {
+impl ListParams {
     /// Returns the URL of the page after `last`, with the same filters.
-    fn then(&self, path: &str, last: Cursor) -> String {
-        let mut address = format!("{path}?");
+    fn next_page_url(&self, path: &str, last: Cursor) -> String {
+        let mut url = format!("{path}?");
         for (name, value) in [
             ("state", &self.state),
             ("kind", &self.kind),
             ("due", &self.due),
         ] {
             if !value.is_empty() {
-                address.push_str(&format!("{name}={value}&"));
+                url.push_str(&format!("{name}={value}&"));
             }
         }
-        address + "after=" + &place(last)
+        url + "after=" + &encode_cursor(last)
     }
 }
 
-fn choices<T: Copy + serde::Serialize>(
-    all: &[T],
+fn filter_options<T: Copy + serde::Serialize>(
+    values: &[T],
     label: fn(T) -> &'static str,
-    asked: &str,
-) -> Vec<Choice> {
-    let word = |value: T| serde_json::to_value(value).ok();
-    let each = all.iter().filter_map(|one| {
-        let value = word(*one)?.as_str()?.to_owned();
-        Some(Choice {
-            chosen: value == asked,
-            label: label(*one).to_owned(),
+    selected: &str,
+) -> Vec<FormOption> {
+    let to_json = |value: T| serde_json::to_value(value).ok();
+    let options = values.iter().filter_map(|item| {
+        let value = to_json(*item)?.as_str()?.to_owned();
+        Some(FormOption {
+            selected: value == selected,
+            label: label(*item).to_owned(),
             value,
         })
     });
-    each.collect()
+    options.collect()
 }
 
 /// Parses an enum value. An empty string means no filter.
-fn one_of<T: DeserializeOwned>(asked: &str) -> Result<Option<T>, Error> {
-    if asked.is_empty() {
+fn parse_filter_value<T: DeserializeOwned>(value: &str) -> Result<Option<T>, Error> {
+    if value.is_empty() {
         return Ok(None);
     }
-    T::deserialize(StrDeserializer::new(asked)).map(Some)
+    T::deserialize(StrDeserializer::new(value)).map(Some)
 }
 
-pub(super) struct Line {
+pub(super) struct ListRow {
     pub(super) id: Uuid,
-    pub(super) short: String,
+    pub(super) short_reference: String,
     pub(super) kind: &'static str,
-    pub(super) due: Due,
-    pub(super) ended: Option<Ended>,
+    pub(super) due: DueDate,
+    pub(super) closed: Option<ClosedAt>,
     pub(super) status: words::Badge,
-    pub(super) more: String,
+    pub(super) progress: String,
 }
 
-pub(super) struct Ended {
+pub(super) struct ClosedAt {
     pub(super) at: Timestamp,
-    pub(super) day: String,
+    pub(super) text: String,
     pub(super) late: bool,
 }
 
-impl Line {
-    pub(super) fn of(entry: &RequestRow, now: Timestamp) -> Self {
-        let claim = claim(entry);
+impl ListRow {
+    pub(super) fn new(entry: &RequestRow, now: Timestamp) -> Self {
+        let context = deadline_context(entry);
         Self {
             id: entry.id,
-            short: short(entry.id),
-            kind: words::kind(entry.kind),
-            due: claim.due(entry.deadline, now),
-            ended: entry.closed_at.map(|at| Ended {
+            short_reference: short_reference(entry.id),
+            kind: words::kind_label(entry.kind),
+            due: context.due_date(entry.deadline, now),
+            closed: entry.closed_at.map(|at| ClosedAt {
                 at,
-                day: moment(at),
+                text: format_timestamp(at),
                 late: at > entry.deadline,
             }),
             status: words::status_badge(entry.state, entry.outcome.as_deref()),
-            more: progress(entry),
+            progress: describe_progress(entry),
         }
     }
 }
 
-fn progress(entry: &RequestRow) -> String {
+fn describe_progress(entry: &RequestRow) -> String {
     if entry.held {
         return "On hold: some data is not covered by the workflow's rules".to_owned();
     }
@@ -165,71 +165,71 @@ fn progress(entry: &RequestRow) -> String {
 
 #[derive(Template)]
 #[template(path = "list.html")]
-struct List {
+struct ListPage {
     path: &'static str,
     title: &'static str,
-    states: Vec<Choice>,
-    kinds: Vec<Choice>,
-    dates: Vec<Choice>,
-    lines: Vec<Line>,
-    next: Option<String>,
-    first: bool,
+    states: Vec<FormOption>,
+    kinds: Vec<FormOption>,
+    deadline_filters: Vec<FormOption>,
+    rows: Vec<ListRow>,
+    next_url: Option<String>,
+    is_first_page: bool,
     /// Whether this is the list of closed requests.
     closed: bool,
 }
 
-pub(super) async fn open(
+pub(super) async fn open_page(
     State(desk): State<Arc<Desk>>,
-    Extension(visitor): Guest,
+    Extension(user): UserExtension,
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
     let path = "/open";
-    if !visitor.may.list {
-        return forbidden(&desk, &visitor, "list");
+    if !user.permissions.list {
+        return forbidden(&desk, &user, "list");
     }
     let now = Timestamp::now();
-    let Some((asked, filter, after)) = filter(&uri, now) else {
-        return misread(path);
+    let Some((params, filter, after)) = parse_open_filter(&uri, now) else {
+        return bad_request(path);
     };
-    let read = match desk.ledger.list_open(&filter, after, PAGE + 1).await {
-        Ok(read) => read,
-        Err(e) => return away(&e),
+    let result = match desk.reader.list_open(&filter, after, PAGE_SIZE + 1).await {
+        Ok(result) => result,
+        Err(e) => return ledger_unavailable(&e),
     };
-    let dates = DUE.iter().map(|&(value, label, _)| Choice {
+    let deadline_filters = DEADLINE_FILTERS.iter().map(|&(value, label, _)| FormOption {
         value: value.to_owned(),
         label: label.to_owned(),
-        chosen: value == asked.due,
+        selected: value == params.due,
     });
-    let body = List {
+    let body = ListPage {
         path,
         title: "Open requests",
-        states: choices(&OPEN, words::state, &asked.state),
-        kinds: choices(&KINDS, words::kind, &asked.kind),
-        dates: dates.collect(),
-        next: next(&read.value).map(|last| asked.then(path, last)),
-        lines: lines(&read.value, now),
-        first: asked.after.is_empty(),
+        states: filter_options(&OPEN_STATES, words::state_label, &params.state),
+        kinds: filter_options(&REQUEST_KINDS, words::kind_label, &params.kind),
+        deadline_filters: deadline_filters.collect(),
+        next_url: next_cursor(&result.value).map(|last| params.next_page_url(path, last)),
+        rows: list_rows(&result.value, now),
+        is_first_page: params.after.is_empty(),
         closed: false,
     };
     let page = Page {
         title: "Open requests",
         tab: Some(Tab::Open),
-        visitor: &visitor,
-        truth: Truth::of(&read, now),
-        secret: false,
+        user: &user,
+        freshness: Freshness::from_read(&result, now),
+        has_personal_data: false,
     };
-    page.answer(&desk, &headers, &body)
+    page.respond(&desk, &headers, &body)
 }
 
-type Place = Option<Cursor>;
+type PageStart = Option<Cursor>;
 
-fn filter(uri: &Uri, now: Timestamp) -> Option<(Asked, OpenFilter, Place)> {
-    let (asked, state, kind, after) = asked::<4>(uri, &OPEN)?;
-    let due_before = match &*asked.due {
+fn parse_open_filter(uri: &Uri, now: Timestamp) -> Option<(ListParams, OpenFilter, PageStart)> {
+    let (params, state, kind, after) = parse_params::<4>(uri, &OPEN_STATES)?;
+    let due_before = match &*params.due {
         "" => None,
         due => {
-            let (.., days) = DUE.iter().find(|(value, ..)| *value == due)?;
+            let (.., days) = DEADLINE_FILTERS.iter().find(|(value, ..)| *value == due)?;
             Some(
                 now.checked_add(SignedDuration::from_hours(24 * days))
                     .ok()?,
@@ -242,101 +242,101 @@ fn filter(uri: &Uri, now: Timestamp) -> Option<(Asked, OpenFilter, Place)> {
         due_before,
     };
     // The list is ordered by deadline, so starting it at the current time skips overdue requests.
-    let start = (asked.due == UPCOMING).then_some(Cursor {
+    let start = (params.due == UPCOMING_FILTER).then_some(Cursor {
         at: now,
         id: Uuid::nil(),
     });
-    Some((asked, filter, after.or(start)))
+    Some((params, filter, after.or(start)))
 }
 
 /// Parses the query string. Returns `None` if it is invalid or names a state outside `states`.
-fn asked<const N: usize>(
+fn parse_params<const N: usize>(
     uri: &Uri,
     states: &[Stand; N],
-) -> Option<(Asked, Vec<Stand>, Option<PrivacyRequestKind>, Place)> {
-    let Query(asked) = Query::<Asked>::try_from_uri(uri).ok()?;
-    let state: Option<Stand> = match &*asked.state {
-        REFUSED => Some(Stand::Withdrawn),
-        state => one_of(state).ok()?,
+) -> Option<(ListParams, Vec<Stand>, Option<PrivacyRequestKind>, PageStart)> {
+    let Query(params) = Query::<ListParams>::try_from_uri(uri).ok()?;
+    let state: Option<Stand> = match &*params.state {
+        REFUSED_FILTER => Some(Stand::Withdrawn),
+        state => parse_filter_value(state).ok()?,
     };
     if state.is_some_and(|state| !states.contains(&state)) {
         return None;
     }
-    let kind = one_of(&asked.kind).ok()?;
-    let after = match &*asked.after {
+    let kind = parse_filter_value(&params.kind).ok()?;
+    let after = match &*params.after {
         "" => None,
-        after => Some(place_of(after)?),
+        after => Some(decode_cursor(after)?),
     };
     let states = state.map_or_else(|| states.to_vec(), |state| vec![state]);
-    Some((asked, states, kind, after))
+    Some((params, states, kind, after))
 }
 
-pub(super) async fn ended(
+pub(super) async fn closed_page(
     State(desk): State<Arc<Desk>>,
-    Extension(visitor): Guest,
+    Extension(user): UserExtension,
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
     let path = "/ended";
-    if !visitor.may.list {
-        return forbidden(&desk, &visitor, "list");
+    if !user.permissions.list {
+        return forbidden(&desk, &user, "list");
     }
     let now = Timestamp::now();
-    let Some((asked, states, kind, before)) = asked(&uri, &ENDED) else {
-        return misread(path);
+    let Some((params, states, kind, before)) = parse_params(&uri, &CLOSED_STATES) else {
+        return bad_request(path);
     };
-    let read = match states.as_slice() {
+    let result = match states.as_slice() {
         [state @ (Stand::Closed | Stand::Withdrawn)] => {
-            let state = (asked.state != REFUSED).then_some(*state);
-            list_by_outcome(&desk.ledger, state, kind, before).await
+            let state = (params.state != REFUSED_FILTER).then_some(*state);
+            list_by_outcome(&desk.reader, state, kind, before).await
         }
         states => {
-            let read = desk.ledger.list_closed(states, kind, before, PAGE + 1).await;
-            read.map(|ReadResult { value: what, as_of }| ReadResult {
+            let result = desk.reader.list_closed(states, kind, before, PAGE_SIZE + 1).await;
+            result.map(|ReadResult { value: entries, as_of }| ReadResult {
                 value: ClosedPage {
-                    next: next(&what),
-                    entries: what,
+                    next: next_cursor(&entries),
+                    entries,
                 },
                 as_of,
             })
         }
     };
-    let read = match read {
-        Ok(read) => read,
-        Err(e) => return away(&e),
+    let result = match result {
+        Ok(result) => result,
+        Err(e) => return ledger_unavailable(&e),
     };
-    let mut outcomes = choices(&ENDED, words::state, &asked.state);
-    outcomes.push(Choice::new(REFUSED, "Denied", asked.state == REFUSED));
-    let body = List {
+    let mut outcomes = filter_options(&CLOSED_STATES, words::state_label, &params.state);
+    outcomes.push(FormOption::new(REFUSED_FILTER, "Denied", params.state == REFUSED_FILTER));
+    let body = ListPage {
         path,
         title: "Closed requests",
         states: outcomes,
-        kinds: choices(&KINDS, words::kind, &asked.kind),
-        dates: Vec::new(),
-        next: read.value.next.map(|last| asked.then(path, last)),
-        lines: lines(&read.value.entries, now),
-        first: before.is_none(),
+        kinds: filter_options(&REQUEST_KINDS, words::kind_label, &params.kind),
+        deadline_filters: Vec::new(),
+        next_url: result.value.next.map(|last| params.next_page_url(path, last)),
+        rows: list_rows(&result.value.entries, now),
+        is_first_page: before.is_none(),
         closed: true,
     };
     let page = Page {
         title: "Closed requests",
         tab: Some(Tab::Ended),
-        visitor: &visitor,
-        truth: Truth::of(&read, now),
-        secret: false,
+        user: &user,
+        freshness: Freshness::from_read(&result, now),
+        has_personal_data: false,
     };
-    page.answer(&desk, &headers, &body)
+    page.respond(&desk, &headers, &body)
 }
 
-fn lines(entries: &[RequestRow], now: Timestamp) -> Vec<Line> {
-    let shown = entries.iter().take(usize::from(PAGE));
-    shown.map(|entry| Line::of(entry, now)).collect()
+fn list_rows(entries: &[RequestRow], now: Timestamp) -> Vec<ListRow> {
+    let visible = entries.iter().take(usize::from(PAGE_SIZE));
+    visible.map(|entry| ListRow::new(entry, now)).collect()
 }
 
 /// Returns the cursor of the next page, if any. The query reads one row more than a page shows.
-fn next(entries: &[RequestRow]) -> Option<Cursor> {
-    let shown = usize::from(PAGE);
-    let last = entries.get(shown - 1).filter(|_| entries.len() > shown);
+fn next_cursor(entries: &[RequestRow]) -> Option<Cursor> {
+    let page_size = usize::from(PAGE_SIZE);
+    let last = entries.get(page_size - 1).filter(|_| entries.len() > page_size);
     last.map(RequestRow::cursor)
 }
 
@@ -345,18 +345,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_says_what_is_looked_for() {
+    fn parses_filters_from_query_string() {
         let now = Timestamp::UNIX_EPOCH;
-        let of = |query: &str| filter(&format!("/open?{query}").parse().unwrap(), now);
-        let (_, all, after) = of("state=&kind=&due=").unwrap();
-        assert_eq!((&*all.states, all.kind, after), (&OPEN[..], None, None));
-        let (_, some, _) = of("state=ready&kind=access&due=week").unwrap();
-        assert_eq!(some.states, [Stand::Ready]);
-        assert_eq!(some.due_before.unwrap().to_string(), "1970-01-08T00:00:00Z");
-        let (_, upcoming, start) = of("due=upcoming").unwrap();
-        assert_eq!(upcoming.due_before, some.due_before);
+        let parse = |query: &str| parse_open_filter(&format!("/open?{query}").parse().unwrap(), now);
+        let (_, unfiltered, after) = parse("state=&kind=&due=").unwrap();
+        assert_eq!((&*unfiltered.states, unfiltered.kind, after), (&OPEN_STATES[..], None, None));
+        let (_, filtered, _) = parse("state=ready&kind=access&due=week").unwrap();
+        assert_eq!(filtered.states, [Stand::Ready]);
+        assert_eq!(filtered.due_before.unwrap().to_string(), "1970-01-08T00:00:00Z");
+        let (_, upcoming, start) = parse("due=upcoming").unwrap();
+        assert_eq!(upcoming.due_before, filtered.due_before);
         assert_eq!(start.unwrap().at, now);
-        for wrong in [
+        for invalid in [
             "state=closed",
             "state=refused",
             "state=x",
@@ -364,7 +364,7 @@ mod tests {
             "due=soon",
             "after=x",
         ] {
-            assert!(of(wrong).is_none(), "{wrong}");
+            assert!(parse(invalid).is_none(), "{invalid}");
         }
     }
 }

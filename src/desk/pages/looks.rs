@@ -14,86 +14,86 @@ use axum::{Extension, Form};
 use domicile_ledger::retry_while_unavailable;
 use serde::Deserialize;
 
-use super::act::{LEDGER, see};
+use super::act::{LEDGER_TIMEOUT, redirect};
 use super::notice::Notice;
-use super::{Guest, Page, Truth, away, forbidden, misread};
+use super::{UserExtension, Page, Freshness, ledger_unavailable, forbidden, bad_request};
 use crate::deeds;
 use crate::state::Desk;
 
-struct Line {
+struct LimitedUser {
     name: String,
     /// The user's name in the audit log.
-    user: String,
-    own: bool,
+    actor_id: String,
+    is_current_user: bool,
 }
 
 #[derive(Template)]
 #[template(path = "looks.html")]
-struct Body {
-    lines: Vec<Line>,
+struct LookupLimitsPage {
+    users: Vec<LimitedUser>,
 }
 
 #[derive(Deserialize)]
-pub(super) struct Sent {
+pub(super) struct ResetLimitForm {
     user: String,
 }
 
 pub(super) async fn page(
     State(desk): State<Arc<Desk>>,
-    Extension(visitor): Guest,
+    Extension(user): UserExtension,
     headers: HeaderMap,
 ) -> Response {
-    if !visitor.may.approve {
-        return forbidden(&desk, &visitor, "approve");
+    if !user.permissions.approve {
+        return forbidden(&desk, &user, "approve");
     }
-    let stopped = match desk.writing.rate_limited_users().await {
-        Ok(stopped) => stopped,
-        Err(e) => return away(&e),
+    let limited = match desk.writer.rate_limited_users().await {
+        Ok(limited) => limited,
+        Err(e) => return ledger_unavailable(&e),
     };
-    let line = |user: String| Line {
-        name: deeds::name(&user).to_owned(),
-        own: user == deeds::recorded(&visitor.user),
-        user,
+    let to_row = |actor_id: String| LimitedUser {
+        name: deeds::display_name(&actor_id).to_owned(),
+        is_current_user: actor_id == deeds::actor_id(&user.name),
+        actor_id,
     };
-    let body = Body {
-        lines: stopped.into_iter().map(line).collect(),
+    let body = LookupLimitsPage {
+        users: limited.into_iter().map(to_row).collect(),
     };
     let page = Page {
         title: "Lookup limits",
         tab: None,
-        visitor: &visitor,
-        truth: Truth::now(),
-        secret: false,
+        user: &user,
+        freshness: Freshness::now(),
+        has_personal_data: false,
     };
-    page.answer(&desk, &headers, &body)
+    page.respond(&desk, &headers, &body)
 }
 
-pub(super) async fn permit(
+pub(super) async fn reset_limit(
     State(desk): State<Arc<Desk>>,
-    Extension(visitor): Guest,
-    form: Result<Form<Sent>, FormRejection>,
+    Extension(user): UserExtension,
+    form: Result<Form<ResetLimitForm>, FormRejection>,
 ) -> Response {
-    if !visitor.may.approve {
-        return forbidden(&desk, &visitor, "approve");
+    if !user.permissions.approve {
+        return forbidden(&desk, &user, "approve");
     }
-    let Ok(Form(sent)) = form else {
-        return misread("/looks");
+    let Ok(Form(input)) = form else {
+        return bad_request("/looks");
     };
-    let who = deeds::recorded(&visitor.user);
-    let (ledger, user, who) = (&desk.writing, &*sent.user, &*who);
-    match retry_while_unavailable(LEDGER, || ledger.reset_access_limit(user, who)).await {
+    let actor = deeds::actor_id(&user.name);
+    let (ledger, limited_user, actor) = (&desk.writer, &*input.user, &*actor);
+    match retry_while_unavailable(LEDGER_TIMEOUT, || ledger.reset_access_limit(limited_user, actor)).await {
         // If nothing changed, the user is no longer limited, and the page shows that.
-        Ok(_) => see("/looks"),
-        Err(e) => away(&e),
+        Ok(_) => redirect("/looks"),
+        Err(e) => ledger_unavailable(&e),
     }
 }
 
 /// Returns the page for a user who has reached the limit.
-pub(super) fn stopped() -> Response {
+pub(super) fn limit_reached() -> Response {
     Notice::new("Lookup limit reached")
-        .says("You have looked up 500 data subjects in the past hour, which is the limit per user. Try again later, or send the \
+        .paragraph("You have looked up 500 data subjects in the past hour, which is the limit per user. Try again later, or send the \
             link below to a team lead, who can reset your limit.")
         .link("/looks", "Manage lookup limits")
         .link("/", "Go to tasks")
-        .answer(StatusCode::TOO_MANY_REQUESTS)
+        .respond(StatusCode::TOO_MANY_REQUESTS)
 }

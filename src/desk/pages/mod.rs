@@ -61,28 +61,28 @@ use jiff::{SignedDuration, Timestamp};
 use sha2::{Digest as _, Sha256};
 use tracing::warn;
 
-use crate::dates::moment;
+use crate::dates::format_timestamp;
 use crate::deeds;
 use crate::state::Desk;
-use crate::visitor::Visitor;
+use crate::visitor::User;
 use notice::Notice;
 
 /// The number of rows on a list page.
-const PAGE: u16 = 50;
+const PAGE_SIZE: u16 = 50;
 /// Response headers for the script: the time up to which the data is complete, and its age in
 /// milliseconds.
-const TRUE_AT: HeaderName = HeaderName::from_static("desk-true-at");
-const AGE: HeaderName = HeaderName::from_static("desk-age");
+const AS_OF_HEADER: HeaderName = HeaderName::from_static("desk-true-at");
+const AGE_HEADER: HeaderName = HeaderName::from_static("desk-age");
 
 /// Escapes HTML in templates, and replaces bidirectional control characters so that text cannot be
 /// visually reordered.
 #[derive(Clone, Copy, Debug)]
-pub struct Text;
+pub struct HtmlEscaper;
 
-impl Escaper for Text {
+impl Escaper for HtmlEscaper {
     fn write_escaped_str<W: fmt::Write>(&self, mut dest: W, string: &str) -> fmt::Result {
-        let turned = |c| matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        dest.write_str(&escape_html(string).replace(turned, "\u{fffd}"))
+        let is_bidi_control = |c| matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        dest.write_str(&escape_html(string).replace(is_bidi_control, "\u{fffd}"))
     }
 }
 
@@ -109,145 +109,145 @@ enum Tab {
 pub fn router(desk: Arc<Desk>) -> Router {
     Router::new()
         .route("/", get(to_do::page))
-        .route("/several", get(act::to_list).post(several::act))
+        .route("/several", get(act::redirect_to_tasks).post(several::apply_bulk_action))
         .route("/find", get(find::page).post(find::search))
         .route(
             "/find/reference",
-            get(reference::matches).post(reference::search),
+            get(reference::matches_page).post(reference::search),
         )
         .route("/overview", get(overview::page))
-        .route("/file", get(file::page).post(file::file))
-        .route("/filed/{id}", get(file::filed))
-        .route("/file/table", get(table::page).post(table::look_or_file))
+        .route("/file", get(file::page).post(file::submit_request))
+        .route("/filed/{id}", get(file::receipt_page))
+        .route("/file/table", get(table::page).post(table::preview_or_submit))
         .route(
             "/file/table/results",
-            get(table::to_page).post(table::results),
+            get(table::redirect_to_import).post(table::download_results),
         )
-        .route("/looks", get(looks::page).post(looks::permit))
-        .route("/open", get(lists::open))
-        .route("/ended", get(lists::ended))
+        .route("/looks", get(looks::page).post(looks::reset_limit))
+        .route("/open", get(lists::open_page))
+        .route("/ended", get(lists::closed_page))
         .route("/figures", get(figures::page))
-        .route("/figures.csv", get(figures::table))
+        .route("/figures.csv", get(figures::download_csv))
         .route("/register", get(register::page))
-        .route("/register.csv", get(register::table))
+        .route("/register.csv", get(register::download_csv))
         .route("/record", get(record::page))
         .route("/record/file", get(record::download))
         .route(
             "/requests/{id}",
-            get(request::page).post(request::page_with_person),
+            get(request::page).post(request::page_with_subject),
         )
-        .route("/requests/{id}/copy", post(person::copy))
+        .route("/requests/{id}/copy", post(person::download_export))
         .route(
             "/requests/{id}/letters",
             get(letters::page).post(letters::page_with_contact),
         )
-        .route("/requests/{id}/{deed}", get(act::to_request).post(act::act))
-        .layer(from_fn_with_state(desk.clone(), enter))
-        .route("/desk.css", get(files::style))
+        .route("/requests/{id}/{deed}", get(act::redirect_to_request).post(act::apply_action))
+        .layer(from_fn_with_state(desk.clone(), require_user))
+        .route("/desk.css", get(files::stylesheet))
         .route("/desk.js", get(files::script))
         .route("/desk.svg", get(files::icon))
-        .fallback(nowhere)
+        .fallback(page_not_found)
         .with_state(desk)
 }
 
-async fn enter(State(desk): State<Arc<Desk>>, request: Request, next: Next) -> Response {
+async fn require_user(State(desk): State<Arc<Desk>>, request: Request, next: Next) -> Response {
     let (parts, body) = request.into_parts();
-    match desk.reception.visitor(&parts).await {
-        Ok(visitor) => {
+    match desk.authenticator.authenticate(&parts).await {
+        Ok(user) => {
             let mut request = Request::from_parts(parts, body);
-            request.extensions_mut().insert(visitor);
+            request.extensions_mut().insert(user);
             next.run(request).await
         }
-        Err(instead) => instead,
+        Err(rejection) => rejection,
     }
 }
 
-async fn nowhere() -> Response {
+async fn page_not_found() -> Response {
     Notice::new("Page not found")
-        .says("Check that the URL is complete.")
+        .paragraph("Check that the URL is complete.")
         .with_search()
         .link("/", "Go to tasks")
-        .answer(StatusCode::NOT_FOUND)
+        .respond(StatusCode::NOT_FOUND)
 }
 
-fn tag(text: &str) -> String {
+fn compute_etag(text: &str) -> String {
     let digest = Sha256::digest(text);
     let hex: String = digest.iter().take(12).map(|b| format!("{b:02x}")).collect();
     format!("\"{hex}\"")
 }
 
 /// Returns whether the request's `If-None-Match` header equals `etag`.
-fn has(headers: &HeaderMap, tag: &str) -> bool {
+fn etag_matches(headers: &HeaderMap, etag: &str) -> bool {
     headers
         .get(header::IF_NONE_MATCH)
-        .is_some_and(|had| had == tag)
+        .is_some_and(|value| value == etag)
 }
 
 /// The age of the data on a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Truth {
+pub(crate) struct Freshness {
     /// The page includes all changes up to this time. `None` if the time is unknown.
-    at: Option<Timestamp>,
+    as_of: Option<Timestamp>,
     /// The time since `as_of`, in milliseconds.
-    age: u64,
+    age_ms: u64,
     /// Whether the data is too old to count as current.
-    old: bool,
+    stale: bool,
     /// Whether the data comes from the desk's cache because no ledger instance responds.
-    remembered: bool,
+    from_cache: bool,
 }
 
-impl Truth {
+impl Freshness {
     /// Returns the freshness of data that was just read from the primary, or of a page without
     /// ledger data.
     fn now() -> Self {
         Self {
-            at: Some(Timestamp::now()),
-            age: 0,
-            old: false,
-            remembered: false,
+            as_of: Some(Timestamp::now()),
+            age_ms: 0,
+            stale: false,
+            from_cache: false,
         }
     }
 
-    fn of<T>(answer: &ReadResult<T>, now: Timestamp) -> Self {
-        let age = answer.age();
-        let at = age.and_then(|age| now.checked_sub(SignedDuration::try_from(age).ok()?).ok());
+    fn from_read<T>(result: &ReadResult<T>, now: Timestamp) -> Self {
+        let age = result.age();
+        let as_of = age.and_then(|age| now.checked_sub(SignedDuration::try_from(age).ok()?).ok());
         Self {
-            at,
-            age: age.map_or(0, |age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
-            old: !answer.is_fresh(),
-            remembered: false,
+            as_of,
+            age_ms: age.map_or(0, |age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
+            stale: !result.is_fresh(),
+            from_cache: false,
         }
     }
 
-    fn time(&self) -> String {
-        self.at.map(moment).unwrap_or_default()
+    fn format_time(&self) -> String {
+        self.as_of.map(format_timestamp).unwrap_or_default()
     }
 
-    fn ago(&self) -> String {
-        match self.age / 1_000 {
+    fn format_age(&self) -> String {
+        match self.age_ms / 1_000 {
             seconds @ 0..120 => format!("{seconds} seconds ago"),
             seconds => format!("{} minutes ago", seconds / 60),
         }
     }
 
-    fn iso(&self) -> String {
-        self.at.map(|at| at.to_string()).unwrap_or_default()
+    fn format_iso(&self) -> String {
+        self.as_of.map(|at| at.to_string()).unwrap_or_default()
     }
 }
 
 /// A radio button or select option.
-struct Choice {
+struct FormOption {
     value: String,
     label: String,
-    chosen: bool,
+    selected: bool,
 }
 
-impl Choice {
-    fn new(value: impl Into<String>, label: impl Into<String>, chosen: bool) -> Self {
+impl FormOption {
+    fn new(value: impl Into<String>, label: impl Into<String>, selected: bool) -> Self {
         Self {
             value: value.into(),
             label: label.into(),
-            chosen,
+            selected,
         }
     }
 }
@@ -256,10 +256,10 @@ impl Choice {
 struct Page<'a> {
     title: &'a str,
     tab: Option<Tab>,
-    visitor: &'a Visitor,
-    truth: Truth,
+    user: &'a User,
+    freshness: Freshness,
     /// If set, nothing derived from the content may be stored, not even a hash in the ETag.
-    secret: bool,
+    has_personal_data: bool,
 }
 
 #[derive(Template)]
@@ -268,10 +268,10 @@ struct Layout<'a> {
     title: &'a str,
     workflow: &'a str,
     tab: Option<Tab>,
-    visitor: &'a Visitor,
-    signs_out: bool,
-    truth: Truth,
-    tag: &'a str,
+    user: &'a User,
+    supports_sign_out: bool,
+    freshness: Freshness,
+    etag: &'a str,
     fresh_seconds: u64,
     body: &'a str,
 }
@@ -279,58 +279,58 @@ struct Layout<'a> {
 impl Page<'_> {
     /// Renders `body` in the layout. Returns 304 if the browser's copy matches and the data is not
     /// stale.
-    fn answer(&self, desk: &Desk, headers: &HeaderMap, body: &impl Template) -> Response {
+    fn respond(&self, desk: &Desk, headers: &HeaderMap, body: &impl Template) -> Response {
         let body = match body.render() {
             Ok(body) => body,
-            Err(e) => return failed(&e),
+            Err(e) => return render_failed(&e),
         };
-        let tag = if self.secret {
+        let etag = if self.has_personal_data {
             "\"\"".to_owned()
         } else {
-            tag(&format!("{body}{:?}{}", self.tab, self.truth.old))
+            compute_etag(&format!("{body}{:?}{}", self.tab, self.freshness.stale))
         };
-        let page = self.layout(desk, &tag, &body);
-        let mut answer = if !self.truth.old && has(headers, &tag) {
+        let page = self.layout(desk, &etag, &body);
+        let mut response = if !self.freshness.stale && etag_matches(headers, &etag) {
             StatusCode::NOT_MODIFIED.into_response()
         } else {
             match page.render() {
                 Ok(page) => Html(page).into_response(),
-                Err(e) => return failed(&e),
+                Err(e) => return render_failed(&e),
             }
         };
-        let about = answer.headers_mut();
-        for (name, value) in [(header::ETAG, &tag), (TRUE_AT, &self.truth.iso())] {
+        let response_headers = response.headers_mut();
+        for (name, value) in [(header::ETAG, &etag), (AS_OF_HEADER, &self.freshness.format_iso())] {
             if let Ok(value) = HeaderValue::from_str(value) {
-                about.insert(name, value);
+                response_headers.insert(name, value);
             }
         }
-        about.insert(AGE, self.truth.age.into());
-        answer
+        response_headers.insert(AGE_HEADER, self.freshness.age_ms.into());
+        response
     }
 
     /// Renders the page and splits it at `marker`, so that large or delayed content can be streamed
     /// in between.
-    fn parts(
+    fn render_split(
         &self,
         desk: &Desk,
         body: &str,
-        mark: &str,
+        marker: &str,
     ) -> Result<(String, String), Box<Response>> {
         let page = self.layout(desk, "\"\"", body).render();
-        let page = page.map_err(|e| Box::new(failed(&e)))?;
-        let (before, after) = page.split_once(mark).unwrap_or((&page, ""));
+        let page = page.map_err(|e| Box::new(render_failed(&e)))?;
+        let (before, after) = page.split_once(marker).unwrap_or((&page, ""));
         Ok((before.to_owned(), after.to_owned()))
     }
 
-    fn layout<'a>(&'a self, desk: &'a Desk, tag: &'a str, body: &'a str) -> Layout<'a> {
+    fn layout<'a>(&'a self, desk: &'a Desk, etag: &'a str, body: &'a str) -> Layout<'a> {
         Layout {
             title: self.title,
-            workflow: &desk.workflow,
+            workflow: &desk.workflow_name,
             tab: self.tab,
-            visitor: self.visitor,
-            signs_out: desk.reception.signs_out(),
-            truth: self.truth,
-            tag,
+            user: self.user,
+            supports_sign_out: desk.authenticator.supports_sign_out(),
+            freshness: self.freshness,
+            etag,
             fresh_seconds: MAX_FRESH_AGE.as_secs(),
             body,
         }
@@ -338,53 +338,53 @@ impl Page<'_> {
 }
 
 /// Handles an error that should be unreachable, because templates render to memory.
-fn failed(e: &askama::Error) -> Response {
+fn render_failed(e: &askama::Error) -> Response {
     warn!(error = %e, "failed to render a page");
     StatusCode::INTERNAL_SERVER_ERROR.into_response()
 }
 
 /// Returns the 503 page for a failed ledger query.
-fn away(e: &LedgerError) -> Response {
+fn ledger_unavailable(e: &LedgerError) -> Response {
     warn!(error = %e, "failed to query the ledger for a page");
-    let mut answer = Notice::new("Ledger unavailable")
-        .says("The ledger (the database of requests) is not responding. No requests are lost, and their deadlines keep running. \
+    let mut response = Notice::new("Ledger unavailable")
+        .paragraph("The ledger (the database of requests) is not responding. No requests are lost, and their deadlines keep running. \
             Try again in a moment.")
         .link("/", "View the last known task list")
-        .answer(StatusCode::SERVICE_UNAVAILABLE);
+        .respond(StatusCode::SERVICE_UNAVAILABLE);
     let retry = HeaderValue::from_static("5");
-    answer.headers_mut().insert(header::RETRY_AFTER, retry);
-    answer
+    response.headers_mut().insert(header::RETRY_AFTER, retry);
+    response
 }
 
 /// Returns the 403 page for an authenticated user who lacks the RBAC verb `verb`.
-fn forbidden(desk: &Desk, visitor: &Visitor, verb: &str) -> Response {
-    let what = match verb {
+fn forbidden(desk: &Desk, user: &User, verb: &str) -> Response {
+    let operation = match verb {
         "list" | "get" => "view this page",
         _ => "perform this action",
     };
     Notice::new("Permission denied")
-        .says(format!(
-            "You are signed in as {}. To {what}, you need the RBAC verb {verb} on rightsworkflows/requests for workflow {} in \
+        .paragraph(format!(
+            "You are signed in as {}. To {operation}, you need the RBAC verb {verb} on rightsworkflows/requests for workflow {} in \
              namespace {}. Ask your administrator for a role that grants it.",
-            visitor.user, desk.workflow, desk.namespace
+            user.name, desk.workflow_name, desk.namespace
         ))
-        .answer(StatusCode::FORBIDDEN)
+        .respond(StatusCode::FORBIDDEN)
 }
 
 /// Returns the 400 page for an invalid URL or form.
-fn misread(back: &str) -> Response {
+fn bad_request(back_url: &str) -> Response {
     Notice::new("Invalid URL or form")
-        .says("The URL or form contains a value that the desk does not recognize.")
-        .link(back, "Back to the unfiltered page")
-        .answer(StatusCode::BAD_REQUEST)
+        .paragraph("The URL or form contains a value that the desk does not recognize.")
+        .link(back_url, "Back to the unfiltered page")
+        .respond(StatusCode::BAD_REQUEST)
 }
 
 /// Encodes a pagination cursor for a URL. It holds a time and a request ID, and no personal data.
-fn place(cursor: Cursor) -> String {
+fn encode_cursor(cursor: Cursor) -> String {
     format!("{}.{}", cursor.at.as_microsecond(), cursor.id.simple())
 }
 
-fn place_of(text: &str) -> Option<Cursor> {
+fn decode_cursor(text: &str) -> Option<Cursor> {
     let (at, id) = text.split_once('.')?;
     Some(Cursor {
         at: Timestamp::from_microsecond(at.parse().ok()?).ok()?,
@@ -393,34 +393,34 @@ fn place_of(text: &str) -> Option<Cursor> {
 }
 
 /// Returns the last 12 hexadecimal digits of a request ID, which are random.
-pub(crate) fn short(id: uuid::Uuid) -> String {
+pub(crate) fn short_reference(id: uuid::Uuid) -> String {
     let id = id.simple().to_string();
     id.chars().skip(20).collect()
 }
 
-type Guest = Extension<Visitor>;
+type UserExtension = Extension<User>;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn text_stays_text_and_keeps_its_order() {
+    fn escapes_markup_and_bidi_controls() {
         let mut out = String::new();
-        let evil = "<script>\"&'\u{202e}gpj.exe\u{0}";
-        Text.write_escaped_str(&mut out, evil).unwrap();
+        let input = "<script>\"&'\u{202e}gpj.exe\u{0}";
+        HtmlEscaper.write_escaped_str(&mut out, input).unwrap();
         assert_eq!(out, "&lt;script&gt;&quot;&amp;&#39;\u{fffd}gpj.exe\u{fffd}");
     }
 
     #[test]
-    fn a_place_is_read_back() {
+    fn cursor_round_trips() {
         let cursor = Cursor {
             at: "2026-12-24T07:59:59.123456Z".parse().unwrap(),
             id: uuid::Uuid::from_u128(7),
         };
-        assert_eq!(place_of(&place(cursor)), Some(cursor));
-        for wrong in ["", ".", "1", "x.y", "1.0", "99999999999999999999.0"] {
-            assert_eq!(place_of(wrong), None, "{wrong}");
+        assert_eq!(decode_cursor(&encode_cursor(cursor)), Some(cursor));
+        for invalid in ["", ".", "1", "x.y", "1.0", "99999999999999999999.0"] {
+            assert_eq!(decode_cursor(invalid), None, "{invalid}");
         }
     }
 }

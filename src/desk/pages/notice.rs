@@ -9,11 +9,11 @@ use axum::response::{Html, IntoResponse as _, Response};
 #[template(path = "notice.html")]
 pub struct Notice {
     title: String,
-    says: Vec<String>,
+    paragraphs: Vec<String>,
     code: Option<String>,
     links: Vec<(String, String)>,
     new_tab: bool,
-    search: bool,
+    show_search: bool,
 }
 
 impl Notice {
@@ -27,8 +27,8 @@ impl Notice {
 
     /// Appends a paragraph.
     #[must_use]
-    pub fn says(mut self, text: impl Into<String>) -> Self {
-        self.says.push(text.into());
+    pub fn paragraph(mut self, text: impl Into<String>) -> Self {
+        self.paragraphs.push(text.into());
         self
     }
 
@@ -40,8 +40,8 @@ impl Notice {
     }
 
     #[must_use]
-    pub fn link(mut self, to: impl Into<String>, text: impl Into<String>) -> Self {
-        self.links.push((to.into(), text.into()));
+    pub fn link(mut self, url: impl Into<String>, text: impl Into<String>) -> Self {
+        self.links.push((url.into(), text.into()));
         self
     }
 
@@ -55,16 +55,16 @@ impl Notice {
     /// Adds the search by reference.
     #[must_use]
     pub fn with_search(mut self) -> Self {
-        self.search = true;
+        self.show_search = true;
         self
     }
 
     /// Renders the page with the given status.
     #[must_use]
-    pub fn answer(&self, status: StatusCode) -> Response {
+    pub fn respond(&self, status: StatusCode) -> Response {
         match self.render() {
             Ok(page) => (status, Html(page)).into_response(),
-            Err(e) => super::failed(&e),
+            Err(e) => super::render_failed(&e),
         }
     }
 }

@@ -13,10 +13,10 @@ use domicile_ledger::desk::{OVERVIEW_LIMIT, OpenFilter, Overview, WeekCounts};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-use super::lists::{Line, OPEN};
-use super::{Guest, Page, Tab, Truth, away, forbidden};
-use crate::dates::full_day;
-use crate::figures::KINDS;
+use super::lists::{ListRow, OPEN_STATES};
+use super::{UserExtension, Page, Tab, Freshness, ledger_unavailable, forbidden};
+use crate::dates::format_date;
+use crate::figures::REQUEST_KINDS;
 use crate::state::Desk;
 use crate::words;
 
@@ -75,38 +75,38 @@ struct OverviewPage {
     dense: bool,
     /// Set if the trend shows lower bounds: the limit at which counting stopped.
     reached_limit: Option<String>,
-    lines: Vec<Line>,
+    rows: Vec<ListRow>,
     /// For `request_table.html`. Always false.
     closed: bool,
 }
 
 pub(super) async fn page(
     State(desk): State<Arc<Desk>>,
-    Extension(visitor): Guest,
+    Extension(user): UserExtension,
     headers: HeaderMap,
 ) -> Response {
-    if !visitor.may.list {
-        return forbidden(&desk, &visitor, "list");
+    if !user.permissions.list {
+        return forbidden(&desk, &user, "list");
     }
     let filter = OpenFilter {
-        states: OPEN.to_vec(),
+        states: OPEN_STATES.to_vec(),
         ..OpenFilter::default()
     };
-    let counts = match desk.ledger.overview(WEEKS).await {
+    let counts = match desk.reader.overview(WEEKS).await {
         Ok(counts) => counts,
-        Err(e) => return away(&e),
+        Err(e) => return ledger_unavailable(&e),
     };
-    let next = match desk.ledger.list_open(&filter, None, NEXT_DEADLINES).await {
+    let next = match desk.reader.list_open(&filter, None, NEXT_DEADLINES).await {
         Ok(next) => next,
-        Err(e) => return away(&e),
+        Err(e) => return ledger_unavailable(&e),
     };
     let now = Timestamp::now();
     let page = Page {
         title: "Overview",
         tab: Some(Tab::Overview),
-        visitor: &visitor,
-        truth: Truth::of(&counts, now),
-        secret: false,
+        user: &user,
+        freshness: Freshness::from_read(&counts, now),
+        has_personal_data: false,
     };
     let overview = &counts.value;
     let week_width = 100.0 / f32::from(WEEKS);
@@ -122,10 +122,10 @@ pub(super) async fn page(
         reached_limit: overview
             .truncated
             .then(|| words::capped_count(OVERVIEW_LIMIT, u32::MAX)),
-        lines: next.value.iter().map(|entry| Line::of(entry, now)).collect(),
+        rows: next.value.iter().map(|entry| ListRow::new(entry, now)).collect(),
         closed: false,
     };
-    page.answer(&desk, &headers, &body)
+    page.respond(&desk, &headers, &body)
 }
 
 fn format_count(count: u32) -> String {
@@ -164,10 +164,10 @@ fn tiles(overview: &Overview) -> [Tile; 4] {
 
 fn type_rows(overview: &Overview) -> [TypeRow; 4] {
     let max = overview.open_by_kind.values().copied().max().unwrap_or(0);
-    KINDS.map(|kind| {
+    REQUEST_KINDS.map(|kind| {
         let count = overview.open_by_kind.get(&kind).copied().unwrap_or(0);
         TypeRow {
-            label: words::kind(kind),
+            label: words::kind_label(kind),
             count: format_count(count),
             link: format!("/open?kind={kind}"),
             percent: scale(count, max, 100),
@@ -190,7 +190,7 @@ fn week_columns(weeks: &[WeekCounts], week_width: f32) -> Vec<WeekColumn> {
         let start = week.start.to_zoned(TimeZone::UTC).date();
         WeekColumn {
             left: f32::from(index) * week_width,
-            start: full_day(start),
+            start: format_date(start),
             tick: start.strftime("%-d %b").to_string(),
             received: bar(week.received),
             closed: bar(week.closed),

@@ -21,134 +21,134 @@ use futures::FutureExt as _;
 use tracing::warn;
 use uuid::Uuid;
 
-use super::act::LEDGER;
+use super::act::LEDGER_TIMEOUT;
 use super::notice::Notice;
-use super::request::unknown;
-use super::{Guest, away, forbidden, looks};
+use super::request::request_not_found;
+use super::{UserExtension, ledger_unavailable, forbidden, looks};
 use crate::deeds;
 use crate::state::Desk;
-use crate::visitor::Visitor;
+use crate::visitor::User;
 
-pub(super) struct Person {
+pub(super) struct DataSubject {
     pub(super) identifiers: Identifiers,
     /// The message that came with the request.
     pub(super) message: Option<SubjectMessage>,
 }
 
 /// Returns the decrypted data subject of a request, or an error page.
-pub(super) async fn look(
+pub(super) async fn reveal_subject(
     desk: &Desk,
-    visitor: &Visitor,
+    user: &User,
     id: Uuid,
-) -> Result<Person, Box<Response>> {
-    let who = deeds::recorded(&visitor.user);
-    let (ledger, who) = (&desk.writing, &*who);
-    let looked = retry_while_unavailable(LEDGER, || ledger.access_subject(id, who)).await;
-    let sealed = match looked.map_err(|e| away(&e))? {
-        SubjectAccess::Granted(sealed) => sealed,
+) -> Result<DataSubject, Box<Response>> {
+    let actor = deeds::actor_id(&user.name);
+    let (ledger, actor) = (&desk.writer, &*actor);
+    let access = retry_while_unavailable(LEDGER_TIMEOUT, || ledger.access_subject(id, actor)).await;
+    let encrypted = match access.map_err(|e| ledger_unavailable(&e))? {
+        SubjectAccess::Granted(encrypted) => encrypted,
         SubjectAccess::NotFound => {
-            let why = "The request is closed, and its identifiers and contact address are no longer stored.";
-            return Err(refused(id, why, StatusCode::GONE));
+            let error = "The request is closed, and its identifiers and contact address are no longer stored.";
+            return Err(data_unavailable(id, error, StatusCode::GONE));
         }
         SubjectAccess::RateLimited => {
             warn!("blocked a data subject lookup: the user reached the hourly limit");
-            return Err(Box::new(looks::stopped()));
+            return Err(Box::new(looks::limit_reached()));
         }
     };
-    let keyring = keyring(desk, &format!("/requests/{id}"))?;
-    let (epoch, key) = (sealed.key_epoch, &*sealed.wrapped_key);
-    let opened = || {
-        let message = sealed.message.as_ref();
+    let keyring = load_keyring(desk, &format!("/requests/{id}"))?;
+    let (epoch, key) = (encrypted.key_epoch, &*encrypted.wrapped_key);
+    let decrypt = || {
+        let message = encrypted.message.as_ref();
         let message = message.map(|m| keyring.decrypt_message(id, epoch, key, m));
-        Ok(Person {
-            identifiers: keyring.decrypt_identifiers(id, epoch, key, &sealed.ciphertext)?,
+        Ok(DataSubject {
+            identifiers: keyring.decrypt_identifiers(id, epoch, key, &encrypted.ciphertext)?,
             message: message.transpose()?,
         })
     };
-    opened().map_err(|why| unreadable(id, &why))
+    decrypt().map_err(|error| decryption_failed(id, &error))
 }
 
 /// Serves the export of an access request as a download.
-pub(super) async fn copy(
+pub(super) async fn download_export(
     State(desk): State<Arc<Desk>>,
-    Extension(visitor): Guest,
+    Extension(user): UserExtension,
     Path(id): Path<String>,
 ) -> Response {
-    if !visitor.may.fetch {
-        return forbidden(&desk, &visitor, "fetch");
+    if !user.permissions.fetch {
+        return forbidden(&desk, &user, "fetch");
     }
     let Ok(id) = id.parse::<Uuid>() else {
-        return unknown();
+        return request_not_found();
     };
-    match copied(&desk, &visitor, id).await {
+    match stream_export(&desk, &user, id).await {
         Ok(response) => response,
-        Err(instead) => *instead,
+        Err(rejection) => *rejection,
     }
 }
 
-async fn copied(desk: &Desk, visitor: &Visitor, id: Uuid) -> Result<Response, Box<Response>> {
-    let place = desk.copies.clone().try_acquire_owned().map_err(|_| {
-        let why = "The desk is already serving the maximum number of export downloads. Try again in a moment.";
-        refused(id, why, StatusCode::SERVICE_UNAVAILABLE)
+async fn stream_export(desk: &Desk, user: &User, id: Uuid) -> Result<Response, Box<Response>> {
+    let permit = desk.export_permits.clone().try_acquire_owned().map_err(|_| {
+        let error = "The desk is already serving the maximum number of export downloads. Try again in a moment.";
+        data_unavailable(id, error, StatusCode::SERVICE_UNAVAILABLE)
     })?;
-    let read = desk.ledger.get_request(id).await.map_err(|e| away(&e))?;
-    let case = read.value.ok_or_else(unknown)?;
-    let who = deeds::recorded(&visitor.user);
-    let (ledger, who) = (&desk.writing, &*who);
-    let archive = retry_while_unavailable(LEDGER, || ledger.access_archive(id, who)).await;
-    let archive = archive.map_err(|e| away(&e))?;
+    let result = desk.reader.get_request(id).await.map_err(|e| ledger_unavailable(&e))?;
+    let details = result.value.ok_or_else(request_not_found)?;
+    let actor = deeds::actor_id(&user.name);
+    let (ledger, actor) = (&desk.writer, &*actor);
+    let archive = retry_while_unavailable(LEDGER_TIMEOUT, || ledger.access_archive(id, actor)).await;
+    let archive = archive.map_err(|e| ledger_unavailable(&e))?;
     // The omissions come from `details`, which a lagging standby may have returned from before the
     // export finished.
     let archive = archive
-        .filter(|_| case.view.fetch_by.is_some())
+        .filter(|_| details.view.fetch_by.is_some())
         .ok_or_else(|| {
-            let why =
+            let error =
                 "No export is available. It is not ready yet, or it was deleted when the request was closed.";
-            refused(id, why, StatusCode::GONE)
+            data_unavailable(id, error, StatusCode::GONE)
         })?;
-    let keyring = keyring(desk, &format!("/requests/{id}"))?;
+    let keyring = load_keyring(desk, &format!("/requests/{id}"))?;
     let key = keyring.chunk_key(id, archive.key_epoch, &archive.wrapped_key);
-    let key = key.map_err(|why| unreadable(id, &why))?;
+    let key = key.map_err(|error| decryption_failed(id, &error))?;
     let contents = ArchiveContents {
         request: id,
-        received_at: case.view.received_at,
-        received_on: receipt_date(&case.view.regimes, case.view.kind, case.view.received_at),
+        received_at: details.view.received_at,
+        received_on: receipt_date(&details.view.regimes, details.view.kind, details.view.received_at),
         ready_at: archive.ready_at,
         parts: archive.parts,
-        omitted: case.view.export_omissions(),
+        omitted: details.view.export_omissions(),
     };
-    let ledger = desk.writing.clone();
-    let fetch = move |lane, first| {
+    let ledger = desk.writer.clone();
+    let fetch = move |queue, first_chunk| {
         let ledger = ledger.clone();
         async move {
-            let fetched = retry_while_unavailable(LEDGER, || ledger.read_chunks_for_desk(id, lane, first)).await;
+            let fetched = retry_while_unavailable(LEDGER_TIMEOUT, || ledger.read_chunks_for_desk(id, queue, first_chunk)).await;
             fetched.map_err(|e| e.to_string())
         }
         .boxed()
     };
-    let (response, _) = stream_archive(contents, key, Box::new(fetch), place);
+    let (response, _) = stream_archive(contents, key, Box::new(fetch), permit);
     Ok(response)
 }
 
 /// Loads the workflow's encryption keys. On failure, returns an error page that links to
 /// `back_url`.
-pub(super) fn keyring(desk: &Desk, back: &str) -> Result<Keyring, Box<Response>> {
-    Keyring::load(&desk.keys).map_err(|e| {
+pub(super) fn load_keyring(desk: &Desk, back_url: &str) -> Result<Keyring, Box<Response>> {
+    Keyring::load(&desk.keys_dir).map_err(|e| {
         warn!(error = format!("{e:#}"), "failed to read the encryption keys of the workflow");
-        let why = "The desk cannot read the workflow's encryption keys. Ask the workflow administrator to check the desk's logs.";
-        let notice = Notice::new("Encryption keys unavailable").says(why).link(back, "Back");
-        Box::new(notice.answer(StatusCode::SERVICE_UNAVAILABLE))
+        let message = "The desk cannot read the workflow's encryption keys. Ask the workflow administrator to check the desk's logs.";
+        let notice = Notice::new("Encryption keys unavailable").paragraph(message).link(back_url, "Back");
+        Box::new(notice.respond(StatusCode::SERVICE_UNAVAILABLE))
     })
 }
 
-fn unreadable(id: Uuid, why: &CryptoError) -> Box<Response> {
-    warn!(error = %why, "failed to decrypt the data of a request");
-    let why = format!("The data of this request cannot be shown: {why}.");
-    refused(id, &why, StatusCode::SERVICE_UNAVAILABLE)
+fn decryption_failed(id: Uuid, error: &CryptoError) -> Box<Response> {
+    warn!(error = %error, "failed to decrypt the data of a request");
+    let error = format!("The data of this request cannot be shown: {error}.");
+    data_unavailable(id, &error, StatusCode::SERVICE_UNAVAILABLE)
 }
 
-fn refused(id: Uuid, why: &str, status: StatusCode) -> Box<Response> {
-    let notice = Notice::new("Data unavailable").says(why);
+fn data_unavailable(id: Uuid, message: &str, status: StatusCode) -> Box<Response> {
+    let notice = Notice::new("Data unavailable").paragraph(message);
     let link = format!("/requests/{id}");
-    Box::new(notice.link(link, "Back to the request").answer(status))
+    Box::new(notice.link(link, "Back to the request").respond(status))
 }

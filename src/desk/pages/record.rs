@@ -17,9 +17,9 @@ use jiff::civil::Date;
 use serde::Deserialize;
 use uuid::Uuid;
 
-use super::act::LEDGER;
-use super::request::Moment;
-use super::{Guest, PAGE, Page, Tab, Truth, away, forbidden, misread, short};
+use super::act::LEDGER_TIMEOUT;
+use super::request::DisplayTime;
+use super::{UserExtension, PAGE_SIZE, Page, Tab, Freshness, ledger_unavailable, forbidden, bad_request, short_reference};
 use crate::deeds;
 use crate::state::Desk;
 
@@ -31,7 +31,7 @@ const MAX_BATCHES_PER_PAGE: usize = 20;
 struct AuditLogPage {
     filter: AuditFilter,
     rows: Vec<AuditRow>,
-    next: Option<String>,
+    next_url: Option<String>,
 }
 
 /// The query string. Empty values match all entries.
@@ -48,7 +48,7 @@ pub(super) struct AuditFilter {
 
 struct AuditRow {
     number: u64,
-    time: Moment,
+    time: DisplayTime,
     user: String,
     action: String,
     /// Labels and values.
@@ -68,7 +68,7 @@ struct EntryText {
 impl AuditFilter {
     /// Returns the row for `entry` if it matches. An entry past its retention has no text and never
     /// matches.
-    fn select(&self, entry: &ExportEntry) -> Option<AuditRow> {
+    fn matching_row(&self, entry: &ExportEntry) -> Option<AuditRow> {
         let text = entry.text.as_ref().filter(|_| entry.at >= self.since)?;
         let row = AuditRow::new(entry, text);
         let query = self.text.trim().to_lowercase();
@@ -83,7 +83,7 @@ impl AuditFilter {
 impl AuditRow {
     fn new(entry: &ExportEntry, text: &str) -> Self {
         let number = entry.number;
-        let time = Moment::from(entry.at.parse::<jiff::Timestamp>().unwrap_or_default());
+        let time = DisplayTime::from(entry.at.parse::<jiff::Timestamp>().unwrap_or_default());
         let Ok(EntryText { action, request }) = serde_json::from_str(text) else {
             // An entry that cannot be parsed is shown verbatim, never hidden.
             return Self {
@@ -99,10 +99,10 @@ impl AuditRow {
         Self {
             number,
             time,
-            user: user.map_or(deeds::UNKNOWN_USER, deeds::name).to_owned(),
-            action: deeds::what(&action),
-            details: deeds::details(&action),
-            request: request.map(|id| (id, short(id))),
+            user: user.map_or(deeds::UNKNOWN_USER, deeds::display_name).to_owned(),
+            action: deeds::describe_action(&action),
+            details: deeds::describe_details(&action),
+            request: request.map(|id| (id, short_reference(id))),
         }
     }
 }
@@ -114,13 +114,13 @@ async fn read_entries(
 ) -> Result<(Vec<AuditRow>, Option<u64>), LedgerError> {
     let (mut rows, mut after) = (Vec::new(), filter.after);
     for _ in 0..MAX_BATCHES_PER_PAGE {
-        let batch = retry_while_unavailable(LEDGER, || desk.writing.read_audit_log_for_desk(after)).await?;
+        let batch = retry_while_unavailable(LEDGER_TIMEOUT, || desk.writer.read_audit_log_for_desk(after)).await?;
         if batch.is_empty() {
             return Ok((rows, None));
         }
         for entry in &batch {
-            let row = filter.select(entry);
-            if row.is_some() && rows.len() == usize::from(PAGE) {
+            let row = filter.matching_row(entry);
+            if row.is_some() && rows.len() == usize::from(PAGE_SIZE) {
                 return Ok((rows, Some(after)));
             }
             rows.extend(row);
@@ -132,24 +132,24 @@ async fn read_entries(
 
 pub(super) async fn page(
     State(desk): State<Arc<Desk>>,
-    Extension(visitor): Guest,
+    Extension(user): UserExtension,
     filter: Result<Query<AuditFilter>, QueryRejection>,
     headers: HeaderMap,
 ) -> Response {
-    if !visitor.may.audit {
-        return forbidden(&desk, &visitor, "audit");
+    if !user.permissions.audit {
+        return forbidden(&desk, &user, "audit");
     }
     let is_valid = |filter: &Query<AuditFilter>| {
         filter.since.is_empty() || filter.since.parse::<Date>().is_ok()
     };
     let Some(Query(filter)) = filter.ok().filter(is_valid) else {
-        return misread("/record");
+        return bad_request("/record");
     };
     let (rows, after) = match read_entries(&desk, &filter).await {
         Ok(page) => page,
-        Err(e) => return away(&e),
+        Err(e) => return ledger_unavailable(&e),
     };
-    let next = after.map(|after| {
+    let next_url = after.map(|after| {
         let query = form_urlencoded::Serializer::new(String::new())
             .extend_pairs([
                 ("text", &filter.text),
@@ -162,23 +162,23 @@ pub(super) async fn page(
     let page = Page {
         title: "Audit log",
         tab: Some(Tab::Record),
-        visitor: &visitor,
-        truth: Truth::now(),
-        secret: false,
+        user: &user,
+        freshness: Freshness::now(),
+        has_personal_data: false,
     };
-    page.answer(&desk, &headers, &AuditLogPage { filter, rows, next })
+    page.respond(&desk, &headers, &AuditLogPage { filter, rows, next_url })
 }
 
 /// Streams the audit log as a file for offline verification.
-pub(super) async fn download(State(desk): State<Arc<Desk>>, Extension(visitor): Guest) -> Response {
-    if !visitor.may.audit {
-        return forbidden(&desk, &visitor, "audit");
+pub(super) async fn download(State(desk): State<Arc<Desk>>, Extension(user): UserExtension) -> Response {
+    if !user.permissions.audit {
+        return forbidden(&desk, &user, "audit");
     }
-    let ledger = desk.writing.clone();
+    let ledger = desk.writer.clone();
     let fetch = move |after| {
         let ledger = ledger.clone();
-        async move { retry_while_unavailable(LEDGER, || ledger.read_audit_log_for_desk(after)).await }.boxed()
+        async move { retry_while_unavailable(LEDGER_TIMEOUT, || ledger.read_audit_log_for_desk(after)).await }.boxed()
     };
-    let sent = stream_audit_log(&desk.namespace, &desk.workflow, Box::new(fetch)).await;
-    sent.unwrap_or_else(|e| away(&e))
+    let response = stream_audit_log(&desk.namespace, &desk.workflow_name, Box::new(fetch)).await;
+    response.unwrap_or_else(|e| ledger_unavailable(&e))
 }

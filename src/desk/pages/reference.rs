@@ -14,14 +14,14 @@ use serde::Deserialize;
 use tracing::warn;
 use uuid::Uuid;
 
-use super::act::see;
-use super::find::Line;
-use super::request::unknown;
-use super::{Guest, PAGE, Page, Truth, away, forbidden, short};
+use super::act::redirect;
+use super::find::SearchResultRow;
+use super::request::request_not_found;
+use super::{UserExtension, PAGE_SIZE, Page, Freshness, ledger_unavailable, forbidden, short_reference};
 use crate::state::Desk;
 
 /// Shows "Request not found", or "Permission denied" to a user without the verb `get`.
-const NOT_FOUND: &str = "/requests/unknown";
+const NOT_FOUND_URL: &str = "/requests/unknown";
 
 #[derive(Debug, PartialEq, Eq)]
 enum Reference {
@@ -58,73 +58,73 @@ pub(super) struct MatchesParams {
 #[template(path = "reference_matches.html")]
 struct MatchesPage {
     reference: String,
-    found: Vec<Line>,
+    results: Vec<SearchResultRow>,
 }
 
 /// Always redirects, and never to a URL that contains the input: a user may type an identifier by mistake, and browsers store both
 /// URLs and the form data of the page that they show.
 pub(super) async fn search(
     State(desk): State<Arc<Desk>>,
-    Extension(visitor): Guest,
+    Extension(user): UserExtension,
     form: Result<Form<SearchForm>, FormRejection>,
 ) -> Response {
     let reference = form
         .ok()
         .and_then(|Form(form)| Reference::parse(&form.reference));
     let suffix = match reference {
-        Some(Reference::Full(id)) => return see(&format!("/requests/{id}")),
-        Some(Reference::Short(suffix)) if visitor.may.get => suffix,
-        _ => return see(NOT_FOUND),
+        Some(Reference::Full(id)) => return redirect(&format!("/requests/{id}")),
+        Some(Reference::Short(suffix)) if user.permissions.get => suffix,
+        _ => return redirect(NOT_FOUND_URL),
     };
     match find_requests(&desk, &suffix).await.as_deref() {
-        Ok([]) => see(NOT_FOUND),
-        Ok([only]) => see(&format!("/requests/{}", only.id)),
-        Ok([first, ..]) => see(&format!("/find/reference?like={}", first.id)),
+        Ok([]) => redirect(NOT_FOUND_URL),
+        Ok([only]) => redirect(&format!("/requests/{}", only.id)),
+        Ok([first, ..]) => redirect(&format!("/find/reference?like={}", first.id)),
         Err(error) => {
             warn!(%error, "failed to search for a short reference");
-            see("/find/reference?failed=1")
+            redirect("/find/reference?failed=1")
         }
     }
 }
 
 /// Lists the requests that share a short reference.
-pub(super) async fn matches(
+pub(super) async fn matches_page(
     State(desk): State<Arc<Desk>>,
-    Extension(visitor): Guest,
+    Extension(user): UserExtension,
     params: Result<Query<MatchesParams>, QueryRejection>,
     headers: HeaderMap,
 ) -> Response {
-    if !visitor.may.get {
-        return forbidden(&desk, &visitor, "get");
+    if !user.permissions.get {
+        return forbidden(&desk, &user, "get");
     }
     let Ok(Query(params)) = params else {
-        return unknown();
+        return request_not_found();
     };
     if params.failed.is_some() {
-        return away(&LedgerError::Unavailable("the search by reference failed"));
+        return ledger_unavailable(&LedgerError::Unavailable("the search by reference failed"));
     }
-    let Some(reference) = params.like.map(short) else {
-        return unknown();
+    let Some(reference) = params.like.map(short_reference) else {
+        return request_not_found();
     };
-    let found = match find_requests(&desk, &reference).await {
-        Ok(entries) if entries.is_empty() => return unknown(),
-        Ok(entries) => entries.iter().map(Line::from).collect(),
-        Err(e) => return away(&e),
+    let results = match find_requests(&desk, &reference).await {
+        Ok(entries) if entries.is_empty() => return request_not_found(),
+        Ok(entries) => entries.iter().map(SearchResultRow::from).collect(),
+        Err(e) => return ledger_unavailable(&e),
     };
     let page = Page {
         title: "Search results",
         tab: None,
-        visitor: &visitor,
-        truth: Truth::now(),
-        secret: false,
+        user: &user,
+        freshness: Freshness::now(),
+        has_personal_data: false,
     };
-    page.answer(&desk, &headers, &MatchesPage { reference, found })
+    page.respond(&desk, &headers, &MatchesPage { reference, results })
 }
 
 async fn find_requests(desk: &Desk, suffix: &str) -> Result<Vec<RequestRow>, LedgerError> {
     // Slow queries run one at a time, so that they cannot occupy the connections that user actions need.
-    let _permit = desk.counting.acquire().await;
-    desk.writing.find_by_id_suffix(suffix, PAGE).await
+    let _permit = desk.slow_query_permits.acquire().await;
+    desk.writer.find_by_id_suffix(suffix, PAGE_SIZE).await
 }
 
 #[cfg(test)]
@@ -140,7 +140,7 @@ mod tests {
         );
         assert_eq!(
             Reference::parse(" 2F7F 6A1F-3C11."),
-            Some(Reference::Short(short(id.parse().unwrap())))
+            Some(Reference::Short(short_reference(id.parse().unwrap())))
         );
         for invalid in ["", "2f7f6a1f3c1", "2f7f6a1f3c1g", "ada@example.com"] {
             assert_eq!(Reference::parse(invalid), None, "{invalid}");

@@ -8,7 +8,7 @@ use domicile_ledger::instances::{ReadResult, LedgerReader};
 use domicile_ledger::model::{PrivacyRequestKind, RequestState};
 use domicile_ledger::{Cursor, LedgerError};
 
-use super::PAGE;
+use super::PAGE_SIZE;
 
 /// The number of requests that are read per state and type for one page.
 const BATCH_SIZE: u16 = 500;
@@ -48,8 +48,8 @@ pub(super) async fn list_by_outcome(
             }
         }
     }
-    let what = merge_batches(batches, state.is_none());
-    Ok(ReadResult { value: what, as_of })
+    let page = merge_batches(batches, state.is_none());
+    Ok(ReadResult { value: page, as_of })
 }
 
 fn merge_batches(batches: Vec<Vec<RequestRow>>, refused: bool) -> ClosedPage {
@@ -65,8 +65,8 @@ fn merge_batches(batches: Vec<Vec<RequestRow>>, refused: bool) -> ClosedPage {
             && Some(order(entry.cursor())) >= next.map(order)
     });
     entries.sort_by_key(|entry| std::cmp::Reverse(order(entry.cursor())));
-    if entries.len() > usize::from(PAGE) {
-        entries.truncate(usize::from(PAGE));
+    if entries.len() > usize::from(PAGE_SIZE) {
+        entries.truncate(usize::from(PAGE_SIZE));
         next = entries.last().map(RequestRow::cursor);
     }
     ClosedPage { entries, next }
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_ends_where_a_full_batch_ends() {
+    fn page_stops_at_end_of_full_batch() {
         let full: Vec<RequestRow> = (100..100 + BATCH_SIZE)
             .rev()
             .map(|s| closed_at(s, s == 200))
@@ -106,7 +106,7 @@ mod tests {
         assert_eq!(page.next, Some(closed_at(100, false).cursor()));
 
         let others = merge_batches(vec![full], false);
-        assert_eq!(others.entries.len(), usize::from(PAGE));
+        assert_eq!(others.entries.len(), usize::from(PAGE_SIZE));
         assert_eq!(others.next, Some(closed_at(550, false).cursor()));
     }
 }

@@ -22,46 +22,46 @@ use serde::Deserialize;
 use tracing::warn;
 use uuid::Uuid;
 
-use super::act::LEDGER;
-use super::figures::{csv_labels, download, year};
-use super::{Guest, Page, Tab, Truth, away, forbidden, misread, short};
-use crate::dates::full_day;
-use crate::figures::refusal;
+use super::act::LEDGER_TIMEOUT;
+use super::figures::{csv_labels, csv_response, parse_year};
+use super::{UserExtension, Page, Tab, Freshness, ledger_unavailable, forbidden, bad_request, short_reference};
+use crate::dates::format_date;
+use crate::figures::denial_label;
 use crate::legacy_text::Labels;
-use crate::register::{claim, row};
+use crate::register::{deadline_context, register_row};
 use crate::state::Desk;
 use crate::words;
 
 /// The number of requests that one query reads.
-const PART: u16 = 1_000;
-const SAMPLE: u16 = 20;
+const BATCH_SIZE: u16 = 1_000;
+const SAMPLE_SIZE: u16 = 20;
 
 #[derive(Deserialize)]
-struct Asked {
+struct SampleParams {
     /// The random seed. The same seed selects the same requests, so the Back button and bookmarks
     /// preserve the sample.
     sample: Option<u32>,
 }
 
-struct Line {
+struct SampleRow {
     id: Uuid,
-    short: String,
+    short_reference: String,
     received: String,
     kind: &'static str,
-    answer: String,
+    outcome: String,
     late: bool,
 }
 
-impl From<&RegisterEntry> for Line {
+impl From<&RegisterEntry> for SampleRow {
     fn from(request: &RegisterEntry) -> Self {
         Self {
             id: request.id,
-            short: short(request.id),
-            received: full_day(claim(request).received_on()),
-            kind: words::kind(request.kind),
-            answer: match &request.reason {
-                Some(reason) => words::capitalize(&refusal(Some(reason), &request.grounds)),
-                None => words::capitalize(words::answered(request.disposition)),
+            short_reference: short_reference(request.id),
+            received: format_date(deadline_context(request).receipt_date()),
+            kind: words::kind_label(request.kind),
+            outcome: match &request.reason {
+                Some(reason) => words::capitalize(&denial_label(Some(reason), &request.grounds)),
+                None => words::capitalize(words::disposition_label(request.disposition)),
             },
             late: request.late,
         }
@@ -70,123 +70,123 @@ impl From<&RegisterEntry> for Line {
 
 #[derive(Template)]
 #[template(path = "register.html")]
-struct Body {
+struct RegisterSamplePage {
     year: i16,
-    most: u16,
+    sample_size: u16,
     /// The seed for the link to another sample.
-    another: u32,
-    sample: Option<Vec<Line>>,
+    next_seed: u32,
+    sample: Option<Vec<SampleRow>>,
 }
 
 pub(super) async fn page(
     State(desk): State<Arc<Desk>>,
-    Extension(visitor): Guest,
+    Extension(user): UserExtension,
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
-    if !visitor.may.audit {
-        return forbidden(&desk, &visitor, "audit");
+    if !user.permissions.audit {
+        return forbidden(&desk, &user, "audit");
     }
-    let asked = Query::<Asked>::try_from_uri(&uri);
-    let (Ok(Query(asked)), Some((of, year))) = (asked, year(&desk, &uri)) else {
-        return misread("/register");
+    let params = Query::<SampleParams>::try_from_uri(&uri);
+    let (Ok(Query(params)), Some((year_number, year))) = (params, parse_year(&desk, &uri)) else {
+        return bad_request("/register");
     };
-    let sample = match asked.sample {
+    let sample = match params.sample {
         Some(seed) => {
             // The semaphore is never closed, so this cannot fail.
-            let _turn = desk.counting.acquire().await;
-            match desk.writing.sample_register(&year, seed, SAMPLE).await {
-                Ok(sample) => Some(sample.iter().map(Line::from).collect()),
-                Err(e) => return away(&e),
+            let _permit = desk.slow_query_permits.acquire().await;
+            match desk.writer.sample_register(&year, seed, SAMPLE_SIZE).await {
+                Ok(sample) => Some(sample.iter().map(SampleRow::from).collect()),
+                Err(e) => return ledger_unavailable(&e),
             }
         }
         None => None,
     };
     let page = Page {
-        title: &format!("Request register for {of}"),
+        title: &format!("Request register for {year_number}"),
         tab: Some(Tab::Figures),
-        visitor: &visitor,
-        truth: Truth::now(),
-        secret: false,
+        user: &user,
+        freshness: Freshness::now(),
+        has_personal_data: false,
     };
-    let body = Body {
-        year: of,
-        most: SAMPLE,
-        another: rand::random(),
+    let body = RegisterSamplePage {
+        year: year_number,
+        sample_size: SAMPLE_SIZE,
+        next_seed: rand::random(),
         sample,
     };
-    page.answer(&desk, &headers, &body)
+    page.respond(&desk, &headers, &body)
 }
 
-pub(super) async fn table(
+pub(super) async fn download_csv(
     State(desk): State<Arc<Desk>>,
-    Extension(visitor): Guest,
+    Extension(user): UserExtension,
     uri: Uri,
 ) -> Response {
-    if !visitor.may.audit {
-        return forbidden(&desk, &visitor, "audit");
+    if !user.permissions.audit {
+        return forbidden(&desk, &user, "audit");
     }
-    let Some((of, year)) = year(&desk, &uri) else {
-        return misread("/register");
+    let Some((year_number, year)) = parse_year(&desk, &uri) else {
+        return bad_request("/register");
     };
     let labels = match csv_labels(&uri) {
         Ok(labels) => labels,
-        Err(instead) => return *instead,
+        Err(rejection) => return *rejection,
     };
-    let first = match part(&desk, &year, None).await {
+    let first = match read_batch(&desk, &year, None).await {
         Ok(first) => first,
-        Err(e) => return away(&e),
+        Err(e) => return ledger_unavailable(&e),
     };
-    let name = format!("register-{}-{of}", desk.workflow);
+    let name = format!("register-{}-{year_number}", desk.workflow_name);
     // A large download may exceed the maximum connection age as long as it makes progress.
     let (delivery, _) = DeliveryTracker::new();
-    let moving = delivery.clone();
-    let parts = try_unfold((Some(first), true), move |(part, begins)| {
+    let progress = delivery.clone();
+    let chunks = try_unfold((Some(first), true), move |(batch, is_first)| {
         let (desk, year) = (desk.clone(), year.clone());
-        moving.record_progress();
-        async move { next(&desk, &year, labels, part, begins).await }
+        progress.record_progress();
+        async move { next_csv_chunk(&desk, &year, labels, batch, is_first).await }
     });
-    let mut response = download(&name, Stream::from_stream(parts));
+    let mut response = csv_response(&name, Stream::from_stream(chunks));
     response.extensions_mut().insert(delivery);
     response
 }
 
 /// The batch to send next, and whether it is the first.
-type Place = (Option<RegisterPage>, bool);
+type StreamState = (Option<RegisterPage>, bool);
 
-async fn next(
+async fn next_csv_chunk(
     desk: &Desk,
     year: &ReportingYear,
     labels: Labels,
-    sent: Option<RegisterPage>,
-    begins: bool,
-) -> io::Result<Option<(String, Place)>> {
-    let Some(sent) = sent else {
+    batch: Option<RegisterPage>,
+    is_first: bool,
+) -> io::Result<Option<(String, StreamState)>> {
+    let Some(batch) = batch else {
         return Ok(None);
     };
     let mut text = String::new();
-    if begins {
+    if is_first {
         text.push_str(sheet::MARK);
         text.push_str(&sheet::rows([labels
             .register_columns()
             .map(str::to_owned)])?);
     }
     text.push_str(&sheet::rows(
-        sent.entries.iter().map(|request| row(request, labels)),
+        batch.entries.iter().map(|request| register_row(request, labels)),
     )?);
-    let next = match sent.next {
+    let next_batch = match batch.next {
         Some(after) => {
-            let next = part(desk, year, Some(after)).await;
-            Some(next.map_err(|e| {
+            let next_batch = read_batch(desk, year, Some(after)).await;
+            Some(next_batch.map_err(|e| {
                 warn!(error = %e, "failed to read the request register; the download was aborted");
                 io::Error::other(e)
             })?)
         }
         None => None,
     };
-    Ok(Some((text, (next, false))))
+    Ok(Some((text, (next_batch, false))))
 }
 
-async fn part(desk: &Desk, year: &ReportingYear, after: Option<Uuid>) -> Result<RegisterPage, LedgerError> {
-    retry_while_unavailable(LEDGER, || desk.writing.register_page(year, after, PART)).await
+async fn read_batch(desk: &Desk, year: &ReportingYear, after: Option<Uuid>) -> Result<RegisterPage, LedgerError> {
+    retry_while_unavailable(LEDGER_TIMEOUT, || desk.writer.register_page(year, after, BATCH_SIZE)).await
 }

@@ -18,98 +18,98 @@ use serde::Deserialize;
 use uuid::Uuid;
 
 use super::notice::Notice;
-use super::person::Person;
-use super::steps::Step;
-use super::{Guest, Page, Truth, act, away, forbidden, person};
-use crate::dates::{Claim, Due, full_day, moment};
+use super::person::DataSubject;
+use super::steps::StepRow;
+use super::{UserExtension, Page, Freshness, act, ledger_unavailable, forbidden, person};
+use crate::dates::{DeadlineContext, DueDate, format_date, format_timestamp};
 use crate::deeds;
-use crate::letters::{is_filed_anew, sent};
-use crate::offers::Offers;
+use crate::letters::{is_resubmitted, find_sent_event};
+use crate::offers::AvailableActions;
 use crate::state::Desk;
-use crate::visitor::Visitor;
+use crate::visitor::User;
 use crate::words;
 
 /// A timestamp with its UTC text, which is shown when JavaScript is disabled.
-pub(super) struct Moment {
+pub(super) struct DisplayTime {
     pub(super) at: Timestamp,
-    pub(super) words: String,
+    pub(super) text: String,
 }
 
-impl From<Timestamp> for Moment {
+impl From<Timestamp> for DisplayTime {
     fn from(at: Timestamp) -> Self {
         Self {
             at,
-            words: moment(at),
+            text: format_timestamp(at),
         }
     }
 }
 
-struct Task {
-    work: &'static str,
-    remedy: String,
+struct PendingTask {
+    title: &'static str,
+    instructions: String,
 }
 
 /// The final response to a closed request.
 struct ResponseStatus {
-    sent: Option<Moment>,
+    sent: Option<DisplayTime>,
     late: bool,
-    contact_expires: Option<Moment>,
+    contact_expires: Option<DisplayTime>,
 }
 
-struct Done {
-    who: String,
-    what: String,
+struct ActivityRow {
+    actor: String,
+    action: String,
     details: Vec<(String, String)>,
-    at: Moment,
+    time: DisplayTime,
 }
 
 /// Whether and how the page shows the data subject.
-enum Who {
+enum SubjectDisplay {
     /// The identifiers are no longer stored, or the user lacks the verb `identify`.
-    Nobody,
+    Unavailable,
     /// The user can reveal the identifiers.
     Hidden,
-    Shown(Person),
+    Revealed(DataSubject),
 }
 
 /// The action that the user completed just before the redirect to this page.
-struct Before {
+struct PreviousAction {
     id: Uuid,
-    short: String,
-    what: String,
+    short_reference: String,
+    action: String,
     response_pending: bool,
 }
 
 #[derive(Template)]
 #[template(path = "request.html")]
-struct Body {
+struct RequestPage {
     id: Uuid,
     identifier_labels: words::IdentifierLabels,
     heading: &'static str,
     status: words::Badge,
-    ending: Option<&'static str>,
-    due: Due,
-    extension: Option<String>,
+    outcome_text: Option<&'static str>,
+    due: DueDate,
+    extension_reason: Option<String>,
     received: String,
     channel: &'static str,
     /// The deadline of a pending acknowledgment.
-    acknowledgment: Option<Due>,
-    acknowledged: Option<Moment>,
-    fetch_by: Option<Moment>,
-    closed: Option<Moment>,
+    acknowledgment: Option<DueDate>,
+    acknowledged: Option<DisplayTime>,
+    export_expires: Option<DisplayTime>,
+    closed_at: Option<DisplayTime>,
     late: bool,
     response: Option<ResponseStatus>,
     decided_by: Option<String>,
     laws: Vec<String>,
-    task: Option<Task>,
-    waits: Option<String>,
-    steps: Vec<Step>,
-    before: Option<Before>,
-    who: Who,
-    offers: Offers,
-    seen: String,
-    among: Option<String>,
-    deeds: Vec<Done>,
+    task: Option<PendingTask>,
+    hold_reason: Option<String>,
+    steps: Vec<StepRow>,
+    previous_action: Option<PreviousAction>,
+    subject: SubjectDisplay,
+    actions: AvailableActions,
+    version: String,
+    task_position: Option<String>,
+    history: Vec<ActivityRow>,
     invalid_section: Option<InvalidSection>,
 }
 
@@ -120,165 +120,165 @@ struct InvalidSection {
 }
 
 #[derive(Deserialize)]
-pub(super) struct Way {
+pub(super) struct RequestParams {
     /// The request on which the user has just completed an action.
     done: Option<Uuid>,
 }
 
 pub(super) async fn page(
     State(desk): State<Arc<Desk>>,
-    Extension(visitor): Guest,
+    Extension(user): UserExtension,
     Path(id): Path<String>,
-    way: Result<Query<Way>, QueryRejection>,
+    params: Result<Query<RequestParams>, QueryRejection>,
     headers: HeaderMap,
 ) -> Response {
-    let done = way.ok().and_then(|Query(way)| way.done);
-    answer(&desk, &visitor, &id, done, None, &headers).await
+    let completed_id = params.ok().and_then(|Query(params)| params.done);
+    render(&desk, &user, &id, completed_id, None, &headers).await
 }
 
 /// Serves the page with the data subject revealed. This is a POST, so that neither a link nor an
 /// automatic reload can trigger the access.
-pub(super) async fn page_with_person(
+pub(super) async fn page_with_subject(
     State(desk): State<Arc<Desk>>,
-    Extension(visitor): Guest,
+    Extension(user): UserExtension,
     Path(id): Path<String>,
     headers: HeaderMap,
 ) -> Response {
-    if !visitor.may.identify {
-        return forbidden(&desk, &visitor, "identify");
+    if !user.permissions.identify {
+        return forbidden(&desk, &user, "identify");
     }
-    let person = match id.parse() {
-        Ok(id) => person::look(&desk, &visitor, id).await,
-        Err(_) => return unknown(),
+    let subject = match id.parse() {
+        Ok(id) => person::reveal_subject(&desk, &user, id).await,
+        Err(_) => return request_not_found(),
     };
-    match person {
-        Ok(person) => answer(&desk, &visitor, &id, None, Some(person), &headers).await,
-        Err(instead) => *instead,
+    match subject {
+        Ok(subject) => render(&desk, &user, &id, None, Some(subject), &headers).await,
+        Err(rejection) => *rejection,
     }
 }
 
 /// The page with the refusal form open, showing the user's input and the error.
 pub(super) async fn page_with_invalid_section(
     desk: &Desk,
-    visitor: &Visitor,
+    user: &User,
     id: Uuid,
     text: String,
     error: &'static str,
 ) -> Response {
     let now = Timestamp::now();
-    let (case, truth) = match read(desk, visitor, &id.to_string(), now).await {
-        Ok(read) => read,
-        Err(instead) => return *instead,
+    let (details, freshness) = match load_request(desk, user, &id.to_string(), now).await {
+        Ok(loaded) => loaded,
+        Err(rejection) => return *rejection,
     };
     let page = Page {
-        title: &format!("Request {}", super::short(id)),
+        title: &format!("Request {}", super::short_reference(id)),
         tab: None,
-        visitor,
-        truth,
+        user,
+        freshness,
         // Rejected input is often a sentence about the data subject.
-        secret: true,
+        has_personal_data: true,
     };
-    let mut body = body(desk, case, None, visitor, now);
-    if !body.offers.refuse {
-        return act::see(&format!("/requests/{id}"));
+    let mut body = build_page(desk, details, None, user, now);
+    if !body.actions.refuse {
+        return act::redirect(&format!("/requests/{id}"));
     }
     body.invalid_section = Some(InvalidSection { text, error });
     (
         StatusCode::BAD_REQUEST,
-        page.answer(desk, &HeaderMap::new(), &body),
+        page.respond(desk, &HeaderMap::new(), &body),
     )
         .into_response()
 }
 
 /// Checks the verb `get`, and returns the request with the age of its data, or an error page.
-pub(super) async fn read(
+pub(super) async fn load_request(
     desk: &Desk,
-    visitor: &Visitor,
+    user: &User,
     id: &str,
     now: Timestamp,
-) -> Result<(RequestDetails, Truth), Box<Response>> {
-    if !visitor.may.get {
-        return Err(Box::new(forbidden(desk, visitor, "get")));
+) -> Result<(RequestDetails, Freshness), Box<Response>> {
+    if !user.permissions.get {
+        return Err(Box::new(forbidden(desk, user, "get")));
     }
-    let id = id.parse().map_err(|_| unknown())?;
-    let read = desk.ledger.get_request(id).await.map_err(|e| away(&e))?;
-    let truth = Truth::of(&read, now);
-    Ok((read.value.ok_or_else(unknown)?, truth))
+    let id = id.parse().map_err(|_| request_not_found())?;
+    let result = desk.reader.get_request(id).await.map_err(|e| ledger_unavailable(&e))?;
+    let freshness = Freshness::from_read(&result, now);
+    Ok((result.value.ok_or_else(request_not_found)?, freshness))
 }
 
-async fn answer(
+async fn render(
     desk: &Desk,
-    visitor: &Visitor,
+    user: &User,
     id: &str,
-    done: Option<Uuid>,
-    person: Option<Person>,
+    completed_id: Option<Uuid>,
+    subject: Option<DataSubject>,
     headers: &HeaderMap,
 ) -> Response {
     let now = Timestamp::now();
-    let (case, truth) = match read(desk, visitor, id, now).await {
-        Ok(read) => read,
-        Err(instead) => return *instead,
+    let (details, freshness) = match load_request(desk, user, id, now).await {
+        Ok(loaded) => loaded,
+        Err(rejection) => return *rejection,
     };
-    let before = match done {
-        Some(done) => before_this(desk, done, visitor).await,
+    let previous_action = match completed_id {
+        Some(completed_id) => load_previous_action(desk, completed_id, user).await,
         None => None,
     };
     let page = Page {
-        title: &format!("Request {}", super::short(case.view.id)),
+        title: &format!("Request {}", super::short_reference(details.view.id)),
         tab: None,
-        visitor,
-        truth,
-        secret: person.is_some(),
+        user,
+        freshness,
+        has_personal_data: subject.is_some(),
     };
-    let closed = case.view.state.is_terminal();
-    let mut body = body(desk, case, before, visitor, now);
-    if let Some(mut person) = person {
+    let closed = details.view.state.is_terminal();
+    let mut body = build_page(desk, details, previous_action, user, now);
+    if let Some(mut subject) = subject {
         if closed {
             // The other identifiers remain stored until a worker re-encrypts the contact.
-            person.identifiers = person.identifiers.contact();
+            subject.identifiers = subject.identifiers.contact();
         }
-        body.who = Who::Shown(person);
+        body.subject = SubjectDisplay::Revealed(subject);
     }
-    page.answer(desk, headers, &body)
+    page.respond(desk, headers, &body)
 }
 
 /// Returns the latest audit event of a request if `user` caused it.
-async fn before_this(desk: &Desk, id: Uuid, visitor: &Visitor) -> Option<Before> {
-    let case = desk.ledger.get_request(id).await.ok()?.value?;
-    let own = |deed: &&AuditEvent| deed.by.as_ref() == Some(&deeds::recorded(&visitor.user));
-    let deed = case.history.first().filter(own)?;
-    Some(Before {
+async fn load_previous_action(desk: &Desk, id: Uuid, user: &User) -> Option<PreviousAction> {
+    let details = desk.reader.get_request(id).await.ok()?.value?;
+    let is_own = |event: &&AuditEvent| event.by.as_ref() == Some(&deeds::actor_id(&user.name));
+    let event = details.history.first().filter(is_own)?;
+    Some(PreviousAction {
         id,
-        short: super::short(id),
-        what: deeds::what(deed),
-        response_pending: case.is_response_pending(),
+        short_reference: super::short_reference(id),
+        action: deeds::describe_action(event),
+        response_pending: details.is_response_pending(),
     })
 }
 
-pub(super) fn unknown() -> Response {
+pub(super) fn request_not_found() -> Response {
     Notice::new("Request not found")
-        .says("Enter the full reference number of the request, or the 12-character short form that the desk displays. Closed requests \
+        .paragraph("Enter the full reference number of the request, or the 12-character short form that the desk displays. Closed requests \
          are deleted at the end of their retention period.")
         .with_search()
         .link("/", "Go to tasks")
-        .answer(StatusCode::NOT_FOUND)
+        .respond(StatusCode::NOT_FOUND)
 }
 
 /// Returns the task that the request is waiting for. Must agree with the ledger's task list.
-fn work(view: &RequestView) -> Option<TaskKind> {
+fn pending_task(view: &RequestView) -> Option<TaskKind> {
     match view.state {
         Stand::AwaitingApproval => Some(TaskKind::Approve),
         Stand::Ready => Some(TaskKind::DeliverExport),
         Stand::InReview if view.held => None,
         Stand::InReview if view.kind.is_manual() => Some(TaskKind::ExecuteManually),
         Stand::InReview => Some(TaskKind::ReviewNoMatch),
-        Stand::Open => (!unidentified(view).is_empty()).then_some(TaskKind::Resubmit),
+        Stand::Open => (!targets_missing_identifier(view).is_empty()).then_some(TaskKind::Resubmit),
         _ => None,
     }
 }
 
 /// Returns the targets that need another identifier.
-fn unidentified(view: &RequestView) -> Vec<String> {
+fn targets_missing_identifier(view: &RequestView) -> Vec<String> {
     let steps = view.steps.iter().filter(|step| {
         step.state != StepState::Done
             && !step.settling
@@ -287,123 +287,123 @@ fn unidentified(view: &RequestView) -> Vec<String> {
     steps.map(|step| step.target.clone()).collect()
 }
 
-fn body(
+fn build_page(
     desk: &Desk,
-    case: RequestDetails,
-    before: Option<Before>,
-    visitor: &Visitor,
+    details: RequestDetails,
+    previous_action: Option<PreviousAction>,
+    user: &User,
     now: Timestamp,
-) -> Body {
-    let response_pending = case.is_response_pending();
-    let work = work(&case.view).or(response_pending.then_some(TaskKind::Respond));
-    let takes_another = work == Some(TaskKind::Approve) && deeds::filed_by(&visitor.user, &case.history);
-    let mut offers = Offers::of(&case, work, visitor.may, now);
-    offers.approve &= !takes_another;
-    let seen = act::shown(case.version());
-    let among = work.map(|work| act::among(work, &case));
+) -> RequestPage {
+    let response_pending = details.is_response_pending();
+    let task = pending_task(&details.view).or(response_pending.then_some(TaskKind::Respond));
+    let needs_other_approver = task == Some(TaskKind::Approve) && deeds::is_submitted_by(&user.name, &details.history);
+    let mut actions = AvailableActions::new(&details, task, user.permissions, now);
+    actions.approve &= !needs_other_approver;
+    let version = act::encode_version(details.version());
+    let task_position = task.map(|task| act::encode_task_position(task, &details));
     let RequestDetails {
         view,
-        history: deeds,
+        history,
         response,
         ..
-    } = case;
-    let acknowledged = sent(&deeds, Letter::Receipt).map(|deed| deed.at);
-    let claim = Claim {
+    } = details;
+    let acknowledged = find_sent_event(&history, Letter::Receipt).map(|event| event.at);
+    let context = DeadlineContext {
         kind: view.kind,
         regimes: &view.regimes,
-        received: view.received_at,
+        received_at: view.received_at,
         extended: view.extended_to.is_some(),
     };
     let deadline = view.deadline();
     let outcome = view.decision.as_ref().and_then(|d| d.outcome.clone());
-    let ended = view.state.is_terminal();
-    Body {
+    let is_closed = view.state.is_terminal();
+    RequestPage {
         identifier_labels: desk.identifier_labels.clone(),
         id: view.id,
-        heading: words::heading(view.kind),
+        heading: words::request_heading(view.kind),
         status: words::status_badge(view.state, outcome.as_deref()),
-        ending: ended.then(|| match is_filed_anew(&view) {
+        outcome_text: is_closed.then(|| match is_resubmitted(&view) {
             true => {
                 "This request was replaced by a new one because it lacked a required identifier. See the replacement request for the \
                  outcome."
             }
-            false => words::ending(view.state, outcome.as_deref()),
+            false => words::outcome_text(view.state, outcome.as_deref()),
         }),
-        due: claim.due(deadline, now),
-        extension: view.extension_reason.as_deref().map(words::extension_reason),
-        task: work.map(|work| Task {
-            work: words::work(work),
-            remedy: if takes_another {
-                words::ANOTHER.to_owned()
+        due: context.due_date(deadline, now),
+        extension_reason: view.extension_reason.as_deref().map(words::extension_reason_label),
+        task: task.map(|task| PendingTask {
+            title: words::task_label(task),
+            instructions: if needs_other_approver {
+                words::NEEDS_OTHER_APPROVER.to_owned()
             } else {
-                words::remedy(work, view.kind, &unidentified(&view))
+                words::task_instructions(task, view.kind, &targets_missing_identifier(&view))
             },
         }),
-        waits: waits(&view),
-        received: full_day(claim.received_on()),
-        channel: words::channel(view.channel),
+        hold_reason: hold_reason(&view),
+        received: format_date(context.receipt_date()),
+        channel: words::channel_label(view.channel),
         acknowledgment: view
             .acknowledge_by
-            .filter(|_| !ended && acknowledged.is_none())
-            .map(|deadline| claim.acknowledgment_due(deadline, now)),
-        acknowledged: acknowledged.map(Moment::from),
-        fetch_by: view.fetch_by.map(Moment::from),
+            .filter(|_| !is_closed && acknowledged.is_none())
+            .map(|deadline| context.acknowledgment_due_date(deadline, now)),
+        acknowledged: acknowledged.map(DisplayTime::from),
+        export_expires: view.fetch_by.map(DisplayTime::from),
         late: view.closed_at.is_some_and(|at| at > deadline),
-        closed: view.closed_at.map(Moment::from),
+        closed_at: view.closed_at.map(DisplayTime::from),
         response: response.map(|response| ResponseStatus {
-            sent: response.sent_at.map(Moment::from),
+            sent: response.sent_at.map(DisplayTime::from),
             late: response.sent_at > Some(deadline),
-            contact_expires: response.contact_expires_at.map(Moment::from),
+            contact_expires: response.contact_expires_at.map(DisplayTime::from),
         }),
         decided_by: view
             .decision
-            .filter(|_| deeds.is_empty())
-            .map(|d| deeds::name(&d.by).to_owned()),
-        laws: view.regimes.iter().map(|id| words::law(id)).collect(),
+            .filter(|_| history.is_empty())
+            .map(|d| deeds::display_name(&d.by).to_owned()),
+        laws: view.regimes.iter().map(|id| words::law_title(id)).collect(),
         steps: view
             .steps
             .into_iter()
-            .map(|step| Step::of(step, ended, now))
+            .map(|step| StepRow::new(step, is_closed, now))
             .collect(),
-        before,
-        who: if visitor.may.identify && (!ended || response_pending) {
-            Who::Hidden
+        previous_action,
+        subject: if user.permissions.identify && (!is_closed || response_pending) {
+            SubjectDisplay::Hidden
         } else {
-            Who::Nobody
+            SubjectDisplay::Unavailable
         },
-        offers,
-        seen,
-        among,
+        actions,
+        version,
+        task_position,
         invalid_section: None,
-        deeds: deeds
+        history: history
             .iter()
-            .map(|deed| Done {
-                who: deeds::who(deed, &visitor.user),
-                what: deeds::what(deed),
-                details: deeds::details(deed),
-                at: deed.at.into(),
+            .map(|event| ActivityRow {
+                actor: deeds::describe_actor(event, &user.name),
+                action: deeds::describe_action(event),
+                details: deeds::describe_details(event),
+                time: event.at.into(),
             })
             .collect(),
     }
 }
 
 /// Explains why a request is still on hold although all of its targets are processed.
-fn waits(view: &RequestView) -> Option<String> {
+fn hold_reason(view: &RequestView) -> Option<String> {
     if !view.held {
         return None;
     }
-    let open = view.steps.iter().flat_map(|step| {
-        let open = step.omissions.iter().filter(|o| o.accepted.is_none());
-        open.map(|o| format!("{} in {}", o.about, step.target))
+    let unaccepted = view.steps.iter().flat_map(|step| {
+        let unaccepted = step.omissions.iter().filter(|o| o.accepted.is_none());
+        unaccepted.map(|o| format!("{} in {}", o.about, step.target))
     });
-    let open: Vec<String> = open.collect();
-    Some(if open.is_empty() {
+    let unaccepted: Vec<String> = unaccepted.collect();
+    Some(if unaccepted.is_empty() {
         "The workflow's rules have been updated. Processing resumes within a minute.".to_owned()
     } else {
         format!(
             "All systems have been processed, but the workflow's rules do not cover {}. The workflow administrator must add a \
              rule or accept the omission. Processing then resumes automatically.",
-            open.join(", ")
+            unaccepted.join(", ")
         )
     })
 }

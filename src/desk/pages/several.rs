@@ -17,62 +17,62 @@ use jiff::Timestamp;
 use tracing::warn;
 use uuid::Uuid;
 
-use super::act::{LEDGER, of_word, word};
+use super::act::{LEDGER_TIMEOUT, from_wire_name, to_wire_name};
 use super::notice::Notice;
-use super::{Guest, away, forbidden, misread};
+use super::{UserExtension, ledger_unavailable, forbidden, bad_request};
 use crate::deeds;
 use crate::state::Desk;
-use crate::visitor::{Permissions, Visitor};
+use crate::visitor::{Permissions, User};
 use crate::words;
 
 /// The number of requests per transaction.
-const AT_ONCE: usize = 500;
+const BATCH_SIZE: usize = 500;
 /// Above this number of requests, the user must type the number to confirm.
-pub(super) const MANY: u32 = 100;
+pub(super) const CONFIRMATION_THRESHOLD: u32 = 100;
 
 /// An action that can be applied to many requests with the same kind of task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Offer {
+pub(super) struct BulkAction {
     /// The form value.
-    pub(super) deed: &'static str,
+    pub(super) name: &'static str,
     /// The button label.
     pub(super) label: &'static str,
     /// Follows the count on the result page, as in "3 requests approved".
-    done: &'static str,
+    past_tense: &'static str,
     /// Requests in any other state are skipped.
-    state: Stand,
+    expected_state: Stand,
 }
 
-impl Offer {
+impl BulkAction {
     /// Returns the bulk actions for `task` that the permissions allow.
-    pub(super) fn of(work: TaskKind, may: Permissions) -> Vec<Self> {
-        match work {
-            TaskKind::Approve if may.approve => vec![Self {
-                deed: "approve",
+    pub(super) fn available(task: TaskKind, permissions: Permissions) -> Vec<Self> {
+        match task {
+            TaskKind::Approve if permissions.approve => vec![Self {
+                name: "approve",
                 label: "Approve",
-                done: "approved",
-                state: Stand::AwaitingApproval,
+                past_tense: "approved",
+                expected_state: Stand::AwaitingApproval,
             }],
-            TaskKind::ReviewNoMatch if may.update => vec![
+            TaskKind::ReviewNoMatch if permissions.update => vec![
                 Self {
-                    deed: "close",
+                    name: "close",
                     label: "Close as no match",
-                    done: "closed",
-                    state: Stand::InReview,
+                    past_tense: "closed",
+                    expected_state: Stand::InReview,
                 },
                 Self {
-                    deed: "retry",
+                    name: "retry",
                     label: "Search all systems again",
-                    done: "queued for a new search",
-                    state: Stand::InReview,
+                    past_tense: "queued for a new search",
+                    expected_state: Stand::InReview,
                 },
             ],
             _ => Vec::new(),
         }
     }
 
-    fn act(self) -> RequestAction {
-        match self.deed {
+    fn to_request_action(self) -> RequestAction {
+        match self.name {
             "approve" => RequestAction::Approve,
             "retry" => RequestAction::Retry,
             _ => RequestAction::Close { outcome: None },
@@ -81,153 +81,153 @@ impl Offer {
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Sent {
-    what: Option<TaskKind>,
-    deed: String,
-    ticked: Vec<Uuid>,
+struct BulkActionForm {
+    task: Option<TaskKind>,
+    action: String,
+    selected: Vec<Uuid>,
     /// For "apply to all": the number of requests that the page showed. Those with the earliest
     /// deadlines are processed.
-    all: Option<u16>,
+    total: Option<u16>,
     /// The number that the user typed to confirm.
-    number: String,
+    typed_total: String,
     /// When the page counted the requests.
-    until: Option<Timestamp>,
+    as_of: Option<Timestamp>,
 }
 
-impl Sent {
-    fn read(form: &[u8]) -> Option<Self> {
-        let mut sent = Self::default();
-        for (name, value) in form_urlencoded::parse(form) {
+impl BulkActionForm {
+    fn parse(body: &[u8]) -> Option<Self> {
+        let mut form = Self::default();
+        for (name, value) in form_urlencoded::parse(body) {
             match &*name {
-                "what" => sent.what = Some(of_word(&value)?),
-                "deed" => sent.deed = value.into_owned(),
-                "r" => sent.ticked.push(value.parse().ok()?),
-                "all" => sent.all = Some(value.parse().ok()?),
-                "until" => sent.until = Some(value.parse().ok()?),
-                "number" => sent.number = value.chars().filter(char::is_ascii_digit).collect(),
+                "what" => form.task = Some(from_wire_name(&value)?),
+                "deed" => form.action = value.into_owned(),
+                "r" => form.selected.push(value.parse().ok()?),
+                "all" => form.total = Some(value.parse().ok()?),
+                "until" => form.as_of = Some(value.parse().ok()?),
+                "number" => form.typed_total = value.chars().filter(char::is_ascii_digit).collect(),
                 _ => {}
             }
         }
-        Some(sent)
+        Some(form)
     }
 
     /// Returns whether the request was submitted by `as_of`, according to the timestamp in its
     /// UUIDv7.
-    fn has_seen(&self, id: Uuid) -> bool {
-        let filed = id.get_timestamp().map(|at| at.to_unix().0);
-        let until = self.until.map(|until| until.as_second());
-        filed
-            .zip(until)
-            .is_none_or(|(filed, until)| i64::try_from(filed).is_ok_and(|filed| filed <= until))
+    fn existed_at_page_load(&self, id: Uuid) -> bool {
+        let submitted_at = id.get_timestamp().map(|at| at.to_unix().0);
+        let as_of = self.as_of.map(|as_of| as_of.as_second());
+        submitted_at
+            .zip(as_of)
+            .is_none_or(|(submitted_at, as_of)| i64::try_from(submitted_at).is_ok_and(|submitted_at| submitted_at <= as_of))
     }
 
     /// Returns whether the user typed the correct number, or did not need to.
-    fn is_meant(&self) -> bool {
-        let many = self.all.filter(|all| u32::from(*all) > MANY);
-        many.is_none_or(|all| self.number == all.to_string())
+    fn is_confirmed(&self) -> bool {
+        let large_total = self.total.filter(|total| u32::from(*total) > CONFIRMATION_THRESHOLD);
+        large_total.is_none_or(|total| self.typed_total == total.to_string())
     }
 }
 
-pub(super) async fn act(
+pub(super) async fn apply_bulk_action(
     State(desk): State<Arc<Desk>>,
-    Extension(visitor): Guest,
-    RawForm(form): RawForm,
+    Extension(user): UserExtension,
+    RawForm(body): RawForm,
 ) -> Response {
-    let Some(sent) = Sent::read(&form) else {
-        return misread("/");
+    let Some(form) = BulkActionForm::parse(&body) else {
+        return bad_request("/");
     };
-    let Some(work) = sent.what else {
-        return misread("/");
+    let Some(task) = form.task else {
+        return bad_request("/");
     };
-    let offers = Offer::of(work, visitor.may);
-    let Some(offer) = offers.into_iter().find(|offer| offer.deed == sent.deed) else {
-        let verb = if work == TaskKind::Approve {
+    let available = BulkAction::available(task, user.permissions);
+    let Some(bulk_action) = available.into_iter().find(|bulk_action| bulk_action.name == form.action) else {
+        let verb = if task == TaskKind::Approve {
             "approve"
         } else {
             "update"
         };
-        return forbidden(&desk, &visitor, verb);
+        return forbidden(&desk, &user, verb);
     };
-    let back = format!("/?what={}", word(&work));
-    let nothing = |why: &str| {
-        let notice = Notice::new("No changes were made").says(why);
+    let back_url = format!("/?what={}", to_wire_name(&task));
+    let reject = |message: &str| {
+        let notice = Notice::new("No changes were made").paragraph(message);
         notice
-            .link(&back, "Back to the list")
-            .answer(StatusCode::BAD_REQUEST)
+            .link(&back_url, "Back to the list")
+            .respond(StatusCode::BAD_REQUEST)
     };
-    if !sent.is_meant() {
-        return nothing("Enter the number of requests to confirm this bulk action.");
+    if !form.is_confirmed() {
+        return reject("Enter the number of requests to confirm this bulk action.");
     }
-    let ids: Vec<Uuid> = match sent.all {
-        Some(all) => match desk.ledger.list_tasks(&[work], None, all).await {
+    let ids: Vec<Uuid> = match form.total {
+        Some(total) => match desk.reader.list_tasks(&[task], None, total).await {
             Ok(list) => {
                 let ids = list.value.entries.iter().map(|entry| entry.id);
-                ids.filter(|id| sent.has_seen(*id)).collect()
+                ids.filter(|id| form.existed_at_page_load(*id)).collect()
             }
-            Err(e) => return away(&e),
+            Err(e) => return ledger_unavailable(&e),
         },
-        None => sent.ticked,
+        None => form.selected,
     };
     if ids.is_empty() {
-        return nothing(match sent.all {
+        return reject(match form.total {
             Some(_) => {
                 "No requests were changed: those now in the list were submitted after you loaded the list. Review them first."
             }
             None => "Select at least one request.",
         });
     }
-    let mut tally = BulkOutcome::default();
-    for some in ids.chunks(AT_ONCE) {
-        let done = act_on(&desk, &visitor, offer, some).await;
-        match done {
-            Ok(done) => {
-                tally.changed += done.changed;
-                tally.needs_other_approver += done.needs_other_approver;
-                tally.skipped += done.skipped;
+    let mut totals = BulkOutcome::default();
+    for batch in ids.chunks(BATCH_SIZE) {
+        let outcome = apply_to_batch(&desk, &user, bulk_action, batch).await;
+        match outcome {
+            Ok(outcome) => {
+                totals.changed += outcome.changed;
+                totals.needs_other_approver += outcome.needs_other_approver;
+                totals.skipped += outcome.skipped;
             }
-            Err(e) => return said(offer, tally, Some(&e), &back),
+            Err(e) => return result_page(bulk_action, totals, Some(&e), &back_url),
         }
     }
-    said(offer, tally, None, &back)
+    result_page(bulk_action, totals, None, &back_url)
 }
 
-async fn act_on(
+async fn apply_to_batch(
     desk: &Desk,
-    visitor: &Visitor,
-    offer: Offer,
+    user: &User,
+    bulk_action: BulkAction,
     ids: &[Uuid],
 ) -> Result<BulkOutcome, LedgerError> {
-    let who = deeds::recorded(&visitor.user);
-    let (ledger, who, act) = (&desk.writing, &*who, &offer.act());
-    let done = retry_while_unavailable(LEDGER, || ledger.apply_bulk_action(ids, who, act, offer.state)).await?;
-    if done.changed > 0 && matches!(act, RequestAction::Approve | RequestAction::Retry) {
-        desk.waker.notify();
+    let actor = deeds::actor_id(&user.name);
+    let (ledger, actor, action) = (&desk.writer, &*actor, &bulk_action.to_request_action());
+    let outcome = retry_while_unavailable(LEDGER_TIMEOUT, || ledger.apply_bulk_action(ids, actor, action, bulk_action.expected_state)).await?;
+    if outcome.changed > 0 && matches!(action, RequestAction::Approve | RequestAction::Retry) {
+        desk.notifier.notify();
     }
-    Ok(done)
+    Ok(outcome)
 }
 
-fn said(offer: Offer, tally: BulkOutcome, broken: Option<&LedgerError>, back: &str) -> Response {
-    let mut notice = Notice::new(format!("{} {}", words::requests(tally.changed), offer.done));
-    if tally.needs_other_approver > 0 {
-        notice = notice.says(format!(
+fn result_page(bulk_action: BulkAction, totals: BulkOutcome, error: Option<&LedgerError>, back_url: &str) -> Response {
+    let mut notice = Notice::new(format!("{} {}", words::request_count(totals.changed), bulk_action.past_tense));
+    if totals.needs_other_approver > 0 {
+        notice = notice.paragraph(format!(
             "{} skipped: you cannot approve requests that you submitted. Another user must approve them.",
-            words::requests(tally.needs_other_approver)
+            words::request_count(totals.needs_other_approver)
         ));
     }
-    if tally.skipped > 0 {
-        notice = notice.says(format!(
+    if totals.skipped > 0 {
+        notice = notice.paragraph(format!(
             "{} skipped: already handled by another user, or no longer in need of this action.",
-            words::requests(tally.skipped)
+            words::request_count(totals.skipped)
         ));
     }
     let mut status = StatusCode::OK;
-    if let Some(e) = broken {
+    if let Some(e) = error {
         warn!(error = %e, "failed to complete a bulk action");
         status = StatusCode::SERVICE_UNAVAILABLE;
-        notice = notice.says("The ledger stopped responding before all requests were processed. Go back and repeat the action \
+        notice = notice.paragraph("The ledger stopped responding before all requests were processed. Go back and repeat the action \
             for the rest. No request is processed twice.");
     }
-    notice.link(back, "Back to the list").answer(status)
+    notice.link(back_url, "Back to the list").respond(status)
 }
 
 #[cfg(test)]
@@ -235,32 +235,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_form_says_which_requests() {
+    fn parses_selected_requests() {
         let id = Uuid::now_v7();
-        let form = format!("what=approve&r={id}&deed=approve&x=1");
-        let sent = Sent::read(form.as_bytes()).unwrap();
-        assert!(sent.is_meant());
-        assert_eq!((sent.what, sent.ticked), (Some(TaskKind::Approve), vec![id]));
-        assert_eq!(Sent::read(b"what=everything"), None);
-        assert_eq!(Sent::read(b"r=1"), None);
+        let body = format!("what=approve&r={id}&deed=approve&x=1");
+        let form = BulkActionForm::parse(body.as_bytes()).unwrap();
+        assert!(form.is_confirmed());
+        assert_eq!((form.task, form.selected), (Some(TaskKind::Approve), vec![id]));
+        assert_eq!(BulkActionForm::parse(b"what=everything"), None);
+        assert_eq!(BulkActionForm::parse(b"r=1"), None);
     }
 
     #[test]
-    fn who_came_in_since_was_seen_by_nobody() {
+    fn excludes_requests_submitted_after_page_load() {
         let at = |second| Uuid::new_v7(uuid::Timestamp::from_unix(uuid::NoContext, second, 0));
-        let sent = Sent::read(b"all=2&until=2026-12-24T10:00:00.5Z").unwrap();
-        let until = 1_798_106_400;
-        assert!(sent.has_seen(at(until)) && !sent.has_seen(at(until + 1)));
+        let form = BulkActionForm::parse(b"all=2&until=2026-12-24T10:00:00.5Z").unwrap();
+        let as_of = 1_798_106_400;
+        assert!(form.existed_at_page_load(at(as_of)) && !form.existed_at_page_load(at(as_of + 1)));
         // Pages of earlier releases send no `until` field.
-        assert!(Sent::read(b"all=2").unwrap().has_seen(at(until + 1)));
+        assert!(BulkActionForm::parse(b"all=2").unwrap().existed_at_page_load(at(as_of + 1)));
     }
 
     #[test]
-    fn many_are_done_only_by_who_says_how_many() {
-        let is_meant = |form: &str| Sent::read(form.as_bytes()).unwrap().is_meant();
-        assert!(is_meant("all=100"));
-        assert!(is_meant("all=1000&number=1%2C000"));
-        assert!(!is_meant("all=1000&number="));
-        assert!(!is_meant("all=1000&number=100"));
+    fn large_bulk_action_requires_typed_confirmation() {
+        let is_confirmed = |body: &str| BulkActionForm::parse(body.as_bytes()).unwrap().is_confirmed();
+        assert!(is_confirmed("all=100"));
+        assert!(is_confirmed("all=1000&number=1%2C000"));
+        assert!(!is_confirmed("all=1000&number="));
+        assert!(!is_confirmed("all=1000&number=100"));
     }
 }

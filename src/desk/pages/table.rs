@@ -35,199 +35,199 @@ use tokio::time::timeout;
 use tracing::warn;
 use uuid::Uuid;
 
-use self::carried::Thing;
-use self::choices::Choices;
-use self::shown::{Control, Kept, Question, Shown};
-use super::file::closed;
+use self::carried::PayloadKind;
+use self::choices::ImportChoices;
+use self::shown::{InputControl, PreviousAnswer, Question, SheetPreview};
+use super::file::submission_rejection;
 use super::notice::Notice;
-use super::person::keyring;
-use super::{Choice, Guest, Page, Tab, Truth, failed};
+use super::person::load_keyring;
+use super::{FormOption, UserExtension, Page, Tab, Freshness, render_failed};
 use crate::state::Desk;
-use crate::visitor::Visitor;
+use crate::visitor::User;
 
-const ADDRESS: &str = "/file/table";
+const IMPORT_PATH: &str = "/file/table";
 /// How long an upload waits for other imports to finish. Imports are serialized to limit memory
 /// use.
-const TURN: Duration = Duration::from_secs(30);
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Template)]
 #[template(path = "table.html")]
-struct Body {
+struct ImportPage {
     /// An error in the file or in the user's choices.
-    said: Option<String>,
-    most: usize,
-    preview: Option<Preview>,
+    error: Option<String>,
+    max_file_bytes: usize,
+    preview: Option<ImportPreview>,
 }
 
-struct Preview {
+struct ImportPreview {
     /// `None` if an ambiguity must be resolved before the file can be parsed.
-    shown: Option<Shown>,
+    sheet: Option<SheetPreview>,
     questions: Vec<Question>,
-    kept: Vec<Kept>,
-    channels: Vec<Choice>,
-    laws: Vec<Choice>,
+    previous_answers: Vec<PreviousAnswer>,
+    channels: Vec<FormOption>,
+    laws: Vec<FormOption>,
     /// The digest of the previewed choices. A submission is accepted only if its choices have the
     /// same digest.
-    agreed: String,
+    choices_digest: String,
     /// A unique string that is replaced with the encrypted file when the page is streamed.
-    carried: String,
+    payload_marker: String,
 }
 
-impl Preview {
+impl ImportPreview {
     /// Returns how many requests can be submitted, which is zero while questions remain.
-    fn ready(&self) -> usize {
-        let shown = self.shown.as_ref().filter(|_| self.questions.is_empty());
-        shown.map_or(0, |shown| shown.to_file)
+    fn submittable_count(&self) -> usize {
+        let sheet = self.sheet.as_ref().filter(|_| self.questions.is_empty());
+        sheet.map_or(0, |sheet| sheet.submittable_count)
     }
 }
 
 pub(super) async fn page(
     State(desk): State<Arc<Desk>>,
-    Extension(visitor): Guest,
+    Extension(user): UserExtension,
     headers: HeaderMap,
 ) -> Response {
-    if let Some(instead) = closed(&desk, &visitor) {
-        return instead;
+    if let Some(rejection) = submission_rejection(&desk, &user) {
+        return rejection;
     }
-    outer(&visitor).answer(&desk, &headers, &nothing(None))
+    page_layout(&user).respond(&desk, &headers, &upload_page(None))
 }
 
 /// Returns the page with only the upload form.
-fn nothing(said: Option<String>) -> Body {
-    Body {
-        said,
-        most: BYTES_MAX,
+fn upload_page(message: Option<String>) -> ImportPage {
+    ImportPage {
+        error: message,
+        max_file_bytes: BYTES_MAX,
         preview: None,
     }
 }
 
-fn outer(visitor: &Visitor) -> Page<'_> {
+fn page_layout(user: &User) -> Page<'_> {
     Page {
         title: "Import requests",
         tab: Some(Tab::File),
-        visitor,
-        truth: Truth::now(),
-        secret: true,
+        user,
+        freshness: Freshness::now(),
+        has_personal_data: true,
     }
 }
 
 /// An uploaded spreadsheet with the user's choices.
-struct Table {
+struct Upload {
     bytes: Piece,
-    choices: Choices,
+    choices: ImportChoices,
     settings: Settings,
     channel: String,
 }
 
-pub(super) async fn look_or_file(
+pub(super) async fn preview_or_submit(
     State(desk): State<Arc<Desk>>,
-    Extension(visitor): Guest,
+    Extension(user): UserExtension,
     headers: HeaderMap,
     request: Request,
 ) -> Response {
-    if let Some(instead) = closed(&desk, &visitor) {
-        return instead;
+    if let Some(rejection) = submission_rejection(&desk, &user) {
+        return rejection;
     }
-    match answer(&desk, visitor, &headers, request).await {
+    match handle_upload(&desk, user, &headers, request).await {
         Ok(response) | Err(response) => *response,
     }
 }
 
 /// Both variants hold a response, so that `?` can return an error page.
-async fn answer(
+async fn handle_upload(
     desk: &Arc<Desk>,
-    visitor: Visitor,
+    user: User,
     headers: &HeaderMap,
     request: Request,
 ) -> Result<Box<Response>, Box<Response>> {
-    let place = turn(desk).await?;
-    let sent = upload::read(request).await?;
-    let keyring = keyring(desk, ADDRESS)?;
-    let again = |said: &str| {
-        let page = outer(&visitor).answer(desk, headers, &nothing(Some(said.to_owned())));
+    let permit = acquire_import_permit(desk).await?;
+    let form = upload::read_form(request).await?;
+    let keyring = load_keyring(desk, IMPORT_PATH)?;
+    let retry_page = |message: &str| {
+        let page = page_layout(&user).respond(desk, headers, &upload_page(Some(message.to_owned())));
         Box::new((StatusCode::UNPROCESSABLE_ENTITY, page).into_response())
     };
-    let bytes = match (&sent.file, &sent.carried) {
+    let bytes = match (&form.file, &form.payload) {
         (Some(file), _) => file.clone(),
-        (None, Some(carried)) => carried::open(&keyring, Thing::Table, &visitor.user, carried)
+        (None, Some(payload)) => carried::decrypt(&keyring, PayloadKind::Spreadsheet, &user.name, payload)
             .map(Piece::from)
-            .map_err(|_| again("This import has expired. Choose the file again."))?,
-        (None, None) => return Err(again("Choose a file first.")),
+            .map_err(|_| retry_page("This import has expired. Choose the file again."))?,
+        (None, None) => return Err(retry_page("Choose a file first.")),
     };
-    let choices = Choices::of(&sent.fields);
-    let table = Table {
-        settings: choices.settings().map_err(|why| again(&why))?,
-        channel: sent.field("channel").unwrap_or("operator").to_owned(),
+    let choices = ImportChoices::from_fields(&form.fields);
+    let upload = Upload {
+        settings: choices.to_settings().map_err(|error| retry_page(&error))?,
+        channel: form.field("channel").unwrap_or("operator").to_owned(),
         bytes,
         choices,
     };
-    let agreed = table.choices.digest(&table.channel);
-    let is_agreed = sent.field("do") == Some("file") && sent.field("agreed") == Some(&agreed);
-    let facts = facts(&desk.rules, Timestamp::now());
-    let read = tokio::task::spawn_blocking(move || {
-        let understood = understand(&table.bytes, &table.settings, &facts);
-        (understood, table)
+    let choices_digest = upload.choices.digest(&upload.channel);
+    let is_confirmed = form.field("do") == Some("file") && form.field("agreed") == Some(&choices_digest);
+    let context = parser_context(&desk.workflow, Timestamp::now());
+    let parse_task = tokio::task::spawn_blocking(move || {
+        let parsed = understand(&upload.bytes, &upload.settings, &context);
+        (parsed, upload)
     });
-    let Ok((understood, table)) = read.await else {
+    let Ok((parsed, upload)) = parse_task.await else {
         warn!("failed to parse a spreadsheet: the parser task stopped unexpectedly");
-        return Err(again(
+        return Err(retry_page(
             "The spreadsheet could not be read. Save it as CSV and try again.",
         ));
     };
-    let doubts = match understood {
-        Ok(understood) if is_agreed && understood.doubts.is_empty() => {
-            let work = filing::Work::new(
+    let parse_result = match parsed {
+        Ok(parsed) if is_confirmed && parsed.doubts.is_empty() => {
+            let job = filing::ImportJob::new(
                 desk.clone(),
-                visitor.clone(),
+                user.clone(),
                 keyring,
-                understood,
-                table.channel,
+                parsed,
+                upload.channel,
             );
-            return work.answer(sent, place).map(Box::new);
+            return job.into_streaming_response(form, permit).map(Box::new);
         }
-        Ok(understood) => Ok(understood),
-        Err(NoTable(doubt)) if doubt.settled_by.is_empty() => return Err(again(&doubt.what)),
-        Err(NoTable(doubt)) => Err(doubt),
+        Ok(parsed) => Ok(parsed),
+        Err(NoTable(ambiguity)) if ambiguity.settled_by.is_empty() => return Err(retry_page(&ambiguity.what)),
+        Err(NoTable(ambiguity)) => Err(ambiguity),
     };
-    let carried = carried::seal(&keyring, Thing::Table, &visitor.user, &table.bytes);
-    let carried = carried.map_err(|why| {
-        warn!(error = format!("{why:#}"), "failed to encrypt an uploaded spreadsheet");
-        again("The workflow's encryption key for today is missing. Ask the workflow administrator to check the operator's logs.")
+    let payload = carried::encrypt(&keyring, PayloadKind::Spreadsheet, &user.name, &upload.bytes);
+    let payload = payload.map_err(|error| {
+        warn!(error = format!("{error:#}"), "failed to encrypt an uploaded spreadsheet");
+        retry_page("The workflow's encryption key for today is missing. Ask the workflow administrator to check the operator's logs.")
     })?;
-    let body = Body {
-        said: None,
-        most: BYTES_MAX,
-        preview: Some(preview(desk, &table, &doubts, agreed)),
+    let body = ImportPage {
+        error: None,
+        max_file_bytes: BYTES_MAX,
+        preview: Some(build_preview(desk, &upload, &parse_result, choices_digest)),
     };
-    let mark = body.preview.as_ref().map_or("", |preview| &preview.carried);
-    let text = body.render().map_err(|e| Box::new(failed(&e)))?;
-    let parts = outer(&visitor).parts(desk, &text, mark)?;
-    let pieces = [parts.0, carried, parts.1]
-        .map(|piece| Ok::<_, std::convert::Infallible>(Piece::from(piece)));
-    Ok(Box::new(html(Bytes::from_stream(stream::iter(pieces)))))
+    let marker = body.preview.as_ref().map_or("", |preview| &preview.payload_marker);
+    let text = body.render().map_err(|e| Box::new(render_failed(&e)))?;
+    let parts = page_layout(&user).render_split(desk, &text, marker)?;
+    let chunks = [parts.0, payload, parts.1]
+        .map(|chunk| Ok::<_, std::convert::Infallible>(Piece::from(chunk)));
+    Ok(Box::new(html_response(Bytes::from_stream(stream::iter(chunks)))))
 }
 
-fn html(body: Bytes) -> Response {
+fn html_response(body: Bytes) -> Response {
     ([(header::CONTENT_TYPE, "text/html; charset=utf-8")], body).into_response()
 }
 
 /// Waits for permission to hold a spreadsheet in this process's memory.
-async fn turn(desk: &Desk) -> Result<OwnedSemaphorePermit, Box<Response>> {
-    let place = timeout(TURN, desk.tables.clone().acquire_owned()).await;
-    place.ok().and_then(Result::ok).ok_or_else(|| {
+async fn acquire_import_permit(desk: &Desk) -> Result<OwnedSemaphorePermit, Box<Response>> {
+    let permit = timeout(PERMIT_TIMEOUT, desk.import_permits.clone().acquire_owned()).await;
+    permit.ok().and_then(Result::ok).ok_or_else(|| {
         let notice = Notice::new("Another import is in progress")
-            .says("The desk processes one spreadsheet at a time. None of your requests were submitted. Try again in a minute.")
-            .link(ADDRESS, "Back");
-        Box::new(notice.answer(StatusCode::SERVICE_UNAVAILABLE))
+            .paragraph("The desk processes one spreadsheet at a time. None of your requests were submitted. Try again in a minute.")
+            .link(IMPORT_PATH, "Back");
+        Box::new(notice.respond(StatusCode::SERVICE_UNAVAILABLE))
     })
 }
 
 /// Returns the properties of the workflow that the spreadsheet parser needs.
-fn facts(rules: &Workflow, now: Timestamp) -> Facts {
-    let targets = rules.targets.iter();
+fn parser_context(workflow: &Workflow, now: Timestamp) -> Facts {
+    let targets = workflow.targets.iter();
     Facts {
-        identifiers: rules.identifiers.clone(),
-        regimes: rules.regimes.clone(),
+        identifiers: workflow.identifiers.clone(),
+        regimes: workflow.regimes.clone(),
         needs: targets
             .map(|t| (t.name.clone(), t.system.requirements()))
             .collect(),
@@ -236,68 +236,68 @@ fn facts(rules: &Workflow, now: Timestamp) -> Facts {
     }
 }
 
-fn preview(
+fn build_preview(
     desk: &Desk,
-    table: &Table,
-    read: &Result<Understood, Doubt>,
-    agreed: String,
-) -> Preview {
-    let Table {
+    upload: &Upload,
+    parse_result: &Result<Understood, Doubt>,
+    choices_digest: String,
+) -> ImportPreview {
+    let Upload {
         choices, settings, ..
-    } = table;
-    let understood = read.as_ref().ok();
-    let doubts = match read {
-        Ok(understood) => understood.doubts.as_slice(),
-        Err(doubt) => std::slice::from_ref(doubt),
+    } = upload;
+    let parsed = parse_result.as_ref().ok();
+    let ambiguities = match parse_result {
+        Ok(parsed) => parsed.doubts.as_slice(),
+        Err(ambiguity) => std::slice::from_ref(ambiguity),
     };
     let labels = &desk.identifier_labels;
-    Preview {
-        questions: shown::questions(doubts, understood, labels),
-        kept: shown::kept(choices, understood, labels),
-        channels: shown::channels(&table.channel),
-        laws: shown::laws(&desk.rules.regimes, choices.of_setting("regime").next()),
-        shown: understood.map(|it| Shown::of(it, choices, settings, &desk.identifiers, labels)),
-        agreed,
-        carried: Uuid::new_v4().to_string(),
+    ImportPreview {
+        questions: shown::ambiguity_questions(ambiguities, parsed, labels),
+        previous_answers: shown::previous_answers(choices, parsed, labels),
+        channels: shown::channel_options(&upload.channel),
+        laws: shown::law_options(&desk.workflow.regimes, choices.values("regime").next()),
+        sheet: parsed.map(|sheet| SheetPreview::new(sheet, choices, settings, &desk.identifiers, labels)),
+        choices_digest,
+        payload_marker: Uuid::new_v4().to_string(),
     }
 }
 
 /// Handles a GET of the results URL, which accepts only forms.
-pub(super) async fn to_page() -> Response {
-    (StatusCode::SEE_OTHER, [(header::LOCATION, ADDRESS)]).into_response()
+pub(super) async fn redirect_to_import() -> Response {
+    (StatusCode::SEE_OTHER, [(header::LOCATION, IMPORT_PATH)]).into_response()
 }
 
 /// Decrypts the results CSV from the submitted form and serves it as a download.
-pub(super) async fn results(
+pub(super) async fn download_results(
     State(desk): State<Arc<Desk>>,
-    Extension(visitor): Guest,
+    Extension(user): UserExtension,
     request: Request,
 ) -> Response {
-    let opened = async {
-        let _place = turn(&desk).await?;
-        let sent = upload::read(request).await?;
-        let keyring: Keyring = keyring(&desk, ADDRESS)?;
-        let carried = sent.carried.unwrap_or_default();
-        carried::open(&keyring, Thing::Results, &visitor.user, &carried).map_err(|_| {
+    let decrypted = async {
+        let _permit = acquire_import_permit(&desk).await?;
+        let form = upload::read_form(request).await?;
+        let keyring: Keyring = load_keyring(&desk, IMPORT_PATH)?;
+        let payload = form.payload.unwrap_or_default();
+        carried::decrypt(&keyring, PayloadKind::Results, &user.name, &payload).map_err(|_| {
             let notice = Notice::new("These results have expired")
-                .says(
+                .paragraph(
                     "Import the spreadsheet again to get the results. Requests that were already submitted are not duplicated.",
                 )
-                .link(ADDRESS, "Import requests");
-            Box::new(notice.answer(StatusCode::GONE))
+                .link(IMPORT_PATH, "Import requests");
+            Box::new(notice.respond(StatusCode::GONE))
         })
     };
-    match opened.await {
+    match decrypted.await {
         Ok(text) => {
-            let about = [
+            let headers = [
                 (header::CONTENT_TYPE, "text/csv; charset=utf-8"),
                 (
                     header::CONTENT_DISPOSITION,
                     "attachment; filename=\"results.csv\"",
                 ),
             ];
-            (about, text).into_response()
+            (headers, text).into_response()
         }
-        Err(instead) => *instead,
+        Err(rejection) => *rejection,
     }
 }

@@ -13,248 +13,248 @@ use domicile_ledger::instances::ReadResult;
 use jiff::Timestamp;
 use serde::Deserialize;
 
-use super::several::{MANY, Offer};
-use super::{Guest, PAGE, Page, Tab, Truth, act, away, forbidden, misread, place, place_of, short};
-use crate::dates::{Claim, Due};
+use super::several::{CONFIRMATION_THRESHOLD, BulkAction};
+use super::{UserExtension, PAGE_SIZE, Page, Tab, Freshness, act, ledger_unavailable, forbidden, bad_request, encode_cursor, decode_cursor, short_reference};
+use crate::dates::{DeadlineContext, DueDate};
 use crate::state::Desk;
-use crate::visitor::Visitor;
+use crate::visitor::User;
 use crate::words;
 
 #[derive(Debug, Default, Deserialize)]
-struct Wanted {
-    what: Option<TaskKind>,
+struct TaskListParams {
+    #[serde(rename = "what")] task: Option<TaskKind>,
     after: Option<String>,
 }
 
-struct Line {
+struct TaskRow {
     id: uuid::Uuid,
     /// Distinguishes the rows of a request that has an acknowledgment and other work pending.
     row_prefix: &'static str,
-    short: String,
-    due: Due,
+    short_reference: String,
+    due: DueDate,
     kind: &'static str,
-    work: &'static str,
-    brief: String,
+    task: &'static str,
+    summary: String,
 }
 
-impl Line {
-    fn of(entry: &RequestRow, now: Timestamp) -> Self {
-        let claim = claim(entry);
+impl TaskRow {
+    fn new(entry: &RequestRow, now: Timestamp) -> Self {
+        let context = deadline_context(entry);
         let due_at = entry.task_due.unwrap_or(entry.deadline);
         let (row_prefix, due) = match entry.task {
-            Some(TaskKind::Acknowledge) => ("a", claim.acknowledgment_due(due_at, now)),
-            _ => ("r", claim.due(due_at, now)),
+            Some(TaskKind::Acknowledge) => ("a", context.acknowledgment_due_date(due_at, now)),
+            _ => ("r", context.due_date(due_at, now)),
         };
         Self {
             id: entry.id,
             row_prefix,
-            short: short(entry.id),
+            short_reference: short_reference(entry.id),
             due,
-            kind: words::kind(entry.kind),
-            work: entry.task.map_or("", words::work),
-            brief: words::brief(entry),
+            kind: words::kind_label(entry.kind),
+            task: entry.task.map_or("", words::task_label),
+            summary: words::task_summary(entry),
         }
     }
 }
 
-pub(super) fn claim(entry: &RequestRow) -> Claim<'_> {
-    Claim {
+pub(super) fn deadline_context(entry: &RequestRow) -> DeadlineContext<'_> {
+    DeadlineContext {
         kind: entry.kind,
         regimes: &entry.regimes,
-        received: entry.received_at,
+        received_at: entry.received_at,
         extended: entry.extended,
     }
 }
 
 /// A problem that blocks requests until an administrator resolves it.
-struct Obstacle {
-    what: String,
-    who: &'static str,
-    waiting: String,
-    due: Option<Due>,
-    message: String,
+struct BlockerRow {
+    problem: String,
+    remedy: &'static str,
+    blocked_requests: String,
+    due: Option<DueDate>,
+    admin_message: String,
 }
 
-impl Obstacle {
-    fn of(trouble: &RequestBlocker, desk: &Desk, now: Timestamp) -> Self {
+impl BlockerRow {
+    fn new(blocker: &RequestBlocker, desk: &Desk, now: Timestamp) -> Self {
         // The blocked requests may fall under different laws, so the deadline is shown in UTC.
-        let due = trouble.nearest_deadline.map(|nearest| {
-            let nobodys = Claim {
+        let due = blocker.nearest_deadline.map(|nearest| {
+            let generic_context = DeadlineContext {
                 kind: domicile_ledger::model::PrivacyRequestKind::Deletion,
                 regimes: &[],
-                received: now,
+                received_at: now,
                 extended: false,
             };
-            nobodys.due(nearest, now)
+            generic_context.due_date(nearest, now)
         });
-        let words = words::obstacle(trouble.target.as_deref(), &trouble.reason);
-        let workflow = format!("{}/{}", desk.namespace, desk.workflow);
+        let description = words::describe_blocker(blocker.target.as_deref(), &blocker.reason);
+        let workflow = format!("{}/{}", desk.namespace, desk.workflow_name);
         let day = due.as_ref().map(|due| due.day.as_str());
         Self {
-            what: words.what,
-            who: words.who,
-            waiting: words::requests(trouble.waiting),
-            message: words::message(trouble, &workflow, day),
+            problem: description.problem,
+            remedy: description.remedy,
+            blocked_requests: words::request_count(blocker.waiting),
+            admin_message: words::admin_message(blocker, &workflow, day),
             due,
         }
     }
 }
 
 /// A link that filters the list by kind of task.
-struct Sort {
-    address: String,
+struct TaskFilter {
+    url: String,
     label: &'static str,
     count: String,
-    chosen: bool,
+    selected: bool,
 }
 
 /// The bulk action forms below the list.
-struct Together {
-    what: String,
-    offers: Vec<Offer>,
+struct BulkActionBar {
+    task: String,
+    actions: Vec<BulkAction>,
     /// The number of matching requests, capped at the ledger's counting limit.
-    all: u32,
+    total: u32,
     /// Whether the user must type `total` to confirm.
-    many: bool,
+    needs_confirmation: bool,
     /// When the requests were counted. Later ones are excluded, because the user has not seen them.
-    until: Timestamp,
+    as_of: Timestamp,
 }
 
-impl Together {
-    fn of(list: &TaskList, what: Option<TaskKind>, visitor: &Visitor, until: Timestamp) -> Option<Self> {
-        let work = what.filter(|_| !list.entries.is_empty())?;
-        let offers = Offer::of(work, visitor.may);
-        let all = list.counts.get(&work).copied().unwrap_or(0);
-        (!offers.is_empty()).then(|| Self {
-            what: act::word(&work),
-            offers,
-            all,
-            many: all > MANY,
-            until,
+impl BulkActionBar {
+    fn new(list: &TaskList, selected_task: Option<TaskKind>, user: &User, as_of: Timestamp) -> Option<Self> {
+        let task = selected_task.filter(|_| !list.entries.is_empty())?;
+        let actions = BulkAction::available(task, user.permissions);
+        let total = list.counts.get(&task).copied().unwrap_or(0);
+        (!actions.is_empty()).then(|| Self {
+            task: act::to_wire_name(&task),
+            actions,
+            total,
+            needs_confirmation: total > CONFIRMATION_THRESHOLD,
+            as_of,
         })
     }
 }
 
 #[derive(Template)]
 #[template(path = "to_do.html")]
-struct List {
-    obstacles: Vec<Obstacle>,
-    sorts: Vec<Sort>,
-    lines: Vec<Line>,
-    first: bool,
-    next: Option<String>,
-    together: Option<Together>,
+struct TasksPage {
+    blockers: Vec<BlockerRow>,
+    filters: Vec<TaskFilter>,
+    rows: Vec<TaskRow>,
+    is_first_page: bool,
+    next_url: Option<String>,
+    bulk: Option<BulkActionBar>,
 }
 
 pub(super) async fn page(
     State(desk): State<Arc<Desk>>,
-    Extension(visitor): Guest,
+    Extension(user): UserExtension,
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
-    if !visitor.may.list {
-        return forbidden(&desk, &visitor, "list");
+    if !user.permissions.list {
+        return forbidden(&desk, &user, "list");
     }
-    let Ok(Query(wanted)) = Query::<Wanted>::try_from_uri(&uri) else {
-        return misread("/");
+    let Ok(Query(params)) = Query::<TaskListParams>::try_from_uri(&uri) else {
+        return bad_request("/");
     };
-    let after = match wanted.after.as_deref().map(place_of) {
-        Some(None) => return misread("/"),
+    let after = match params.after.as_deref().map(decode_cursor) {
+        Some(None) => return bad_request("/"),
         after => after.flatten(),
     };
     let now = Timestamp::now();
-    let sorts = wanted.what.map_or(TaskKind::ALL.to_vec(), |what| vec![what]);
-    let read = desk.ledger.list_tasks(&sorts, after, PAGE + 1).await;
-    let (ReadResult { value: list, .. }, truth) = match read {
-        Ok(read) => {
-            let truth = Truth::of(&read, now);
-            (read, truth)
+    let task_kinds = params.task.map_or(TaskKind::ALL.to_vec(), |selected_task| vec![selected_task]);
+    let result = desk.reader.list_tasks(&task_kinds, after, PAGE_SIZE + 1).await;
+    let (ReadResult { value: list, .. }, freshness) = match result {
+        Ok(result) => {
+            let freshness = Freshness::from_read(&result, now);
+            (result, freshness)
         }
-        Err(e) => match desk.remembered() {
+        Err(e) => match desk.cached_task_list() {
             Some(last) => {
-                let truth = Truth {
-                    old: true,
-                    remembered: true,
-                    ..Truth::of(&last, now)
+                let freshness = Freshness {
+                    stale: true,
+                    from_cache: true,
+                    ..Freshness::from_read(&last, now)
                 };
-                (of_these(last, &sorts), truth)
+                (retain_tasks(last, &task_kinds), freshness)
             }
-            None => return away(&e),
+            None => return ledger_unavailable(&e),
         },
     };
     let page = Page {
         title: "Tasks",
         tab: Some(Tab::ToDo),
-        visitor: &visitor,
-        truth,
-        secret: false,
+        user: &user,
+        freshness,
+        has_personal_data: false,
     };
-    let what = wanted.what;
-    let body = List {
-        obstacles: list
+    let selected_task = params.task;
+    let body = TasksPage {
+        blockers: list
             .blockers
             .iter()
-            .map(|t| Obstacle::of(t, &desk, now))
+            .map(|t| BlockerRow::new(t, &desk, now))
             .collect(),
-        sorts: sorts_of(&list, what),
-        together: Together::of(&list, what, &visitor, truth.at.unwrap_or(now))
-            .filter(|_| !truth.remembered),
-        first: after.is_none() || truth.remembered,
-        next: (list.entries.len() > usize::from(PAGE) && !truth.remembered)
-            .then(|| list.entries.get(usize::from(PAGE) - 1))
+        filters: task_filters(&list, selected_task),
+        bulk: BulkActionBar::new(&list, selected_task, &user, freshness.as_of.unwrap_or(now))
+            .filter(|_| !freshness.from_cache),
+        is_first_page: after.is_none() || freshness.from_cache,
+        next_url: (list.entries.len() > usize::from(PAGE_SIZE) && !freshness.from_cache)
+            .then(|| list.entries.get(usize::from(PAGE_SIZE) - 1))
             .flatten()
-            .map(|last| address(what, Some(place(last.cursor())))),
-        lines: list
+            .map(|last| tasks_url(selected_task, Some(encode_cursor(last.cursor())))),
+        rows: list
             .entries
             .iter()
-            .take(usize::from(PAGE))
-            .map(|entry| Line::of(entry, now))
+            .take(usize::from(PAGE_SIZE))
+            .map(|entry| TaskRow::new(entry, now))
             .collect(),
     };
-    page.answer(&desk, &headers, &body)
+    page.respond(&desk, &headers, &body)
 }
 
 /// Filters the cached list by kind of task.
-fn of_these(mut last: ReadResult<TaskList>, sorts: &[TaskKind]) -> ReadResult<TaskList> {
+fn retain_tasks(mut last: ReadResult<TaskList>, task_kinds: &[TaskKind]) -> ReadResult<TaskList> {
     let entries = &mut last.value.entries;
-    entries.retain(|entry| entry.task.is_some_and(|work| sorts.contains(&work)));
+    entries.retain(|entry| entry.task.is_some_and(|task| task_kinds.contains(&task)));
     last
 }
 
-fn sorts_of(list: &TaskList, chosen: Option<TaskKind>) -> Vec<Sort> {
-    let count = |work| list.counts.get(&work).copied().unwrap_or(0);
-    let numbers = TaskKind::ALL.map(count);
-    let all = if numbers.iter().any(|n| *n >= TASK_COUNT_LIMIT) {
-        words::count(TASK_COUNT_LIMIT)
+fn task_filters(list: &TaskList, selected: Option<TaskKind>) -> Vec<TaskFilter> {
+    let count = |task| list.counts.get(&task).copied().unwrap_or(0);
+    let counts = TaskKind::ALL.map(count);
+    let total = if counts.iter().any(|n| *n >= TASK_COUNT_LIMIT) {
+        words::task_count(TASK_COUNT_LIMIT)
     } else {
-        numbers.iter().sum::<u32>().to_string()
+        counts.iter().sum::<u32>().to_string()
     };
-    let everything = Sort {
-        address: address(None, None),
+    let all_tasks = TaskFilter {
+        url: tasks_url(None, None),
         label: "All tasks",
-        count: all,
-        chosen: chosen.is_none(),
+        count: total,
+        selected: selected.is_none(),
     };
-    let sorts = TaskKind::ALL.into_iter().map(|work| Sort {
-        address: address(Some(work), None),
-        label: words::work(work),
-        count: words::count(count(work)),
-        chosen: chosen == Some(work),
+    let filters = TaskKind::ALL.into_iter().map(|task| TaskFilter {
+        url: tasks_url(Some(task), None),
+        label: words::task_label(task),
+        count: words::task_count(count(task)),
+        selected: selected == Some(task),
     });
-    std::iter::once(everything).chain(sorts).collect()
+    std::iter::once(all_tasks).chain(filters).collect()
 }
 
-fn address(what: Option<TaskKind>, after: Option<String>) -> String {
-    let what = what.and_then(|what| serde_json::to_value(what).ok());
-    let what = what
+fn tasks_url(selected_task: Option<TaskKind>, after: Option<String>) -> String {
+    let selected_task = selected_task.and_then(|selected_task| serde_json::to_value(selected_task).ok());
+    let selected_task = selected_task
         .as_ref()
         .and_then(serde_json::Value::as_str)
-        .map(|w| format!("what={w}"));
+        .map(|name| format!("what={name}"));
     let after = after.map(|after| format!("after={after}"));
-    let all: Vec<String> = what.into_iter().chain(after).collect();
-    if all.is_empty() {
+    let parts: Vec<String> = selected_task.into_iter().chain(after).collect();
+    if parts.is_empty() {
         "/".to_owned()
     } else {
-        format!("/?{}", all.join("&"))
+        format!("/?{}", parts.join("&"))
     }
 }

@@ -72,7 +72,7 @@ pub(super) fn merge(claims: &mut Claims, mut user_info: Claims) {
 
 /// Returns the user whom the claims describe. Fails if the user claim is missing, or is an email
 /// address that the provider has not verified.
-pub(super) fn identity(claims: &Claims, settings: &DeskSignIn) -> Result<Identity, String> {
+pub(super) fn resolve_identity(claims: &Claims, settings: &DeskSignIn) -> Result<Identity, String> {
     let name = |claim: &str| {
         let valid = |name: &&str| {
             !name.trim().is_empty()
@@ -100,8 +100,8 @@ pub(super) fn identity(claims: &Claims, settings: &DeskSignIn) -> Result<Identit
         return Err("the identity provider has not verified your email address. Verify it there, and sign in again".to_owned());
     }
     let received: Vec<&str> = match claims.get(&settings.groups_claim) {
-        Some(Value::Array(all)) => all.iter().filter_map(Value::as_str).collect(),
-        Some(Value::String(one)) => vec![one.as_str()],
+        Some(Value::Array(values)) => values.iter().filter_map(Value::as_str).collect(),
+        Some(Value::String(value)) => vec![value.as_str()],
         _ => Vec::new(),
     };
     let groups = settings
@@ -151,14 +151,14 @@ mod tests {
         .unwrap()
     }
 
-    fn ada(extra: Value) -> Claims {
+    fn test_claims(extra: Value) -> Claims {
         let mut claims: Claims = serde_json::from_value(extra).unwrap();
         claims.entry("email").or_insert(json!("ada@example.com"));
         claims
     }
 
     #[test]
-    fn an_email_address_must_be_verified_unless_the_spec_waives_it() {
+    fn email_must_be_verified_unless_spec_waives_it() {
         let optional = DeskSignIn {
             email_verification: Some(EmailVerification::Optional),
             ..settings()
@@ -181,33 +181,33 @@ mod tests {
                 false,
             ),
         ] {
-            let mut claims = ada(extra);
+            let mut claims = test_claims(extra);
             claims.insert("oid".to_owned(), json!("4711"));
             assert_eq!(
-                identity(&claims, &settings()).is_ok(),
+                resolve_identity(&claims, &settings()).is_ok(),
                 by_default,
                 "{claims:?}"
             );
             assert_eq!(
-                identity(&claims, &optional).is_ok(),
+                resolve_identity(&claims, &optional).is_ok(),
                 if_optional,
                 "{claims:?}"
             );
-            assert_eq!(identity(&claims, &by_oid).unwrap().user, "4711");
+            assert_eq!(resolve_identity(&claims, &by_oid).unwrap().user, "4711");
         }
     }
 
     #[test]
     fn user_info_verifies_only_the_address_in_the_token() {
         for (address, verified) in [("ada@example.com", true), ("eve@example.com", false)] {
-            let mut claims = ada(json!({"groups": []}));
+            let mut claims = test_claims(json!({"groups": []}));
             assert!(are_incomplete(&claims, &settings()));
             merge(
                 &mut claims,
-                ada(json!({"email": address, "email_verified": true})),
+                test_claims(json!({"email": address, "email_verified": true})),
             );
             assert_eq!(
-                identity(&claims, &settings()).is_ok(),
+                resolve_identity(&claims, &settings()).is_ok(),
                 verified,
                 "{address}"
             );
@@ -216,13 +216,13 @@ mod tests {
 
     #[test]
     fn only_listed_groups_are_kept() {
-        for (received, kept) in [
+        for (received, expected) in [
             (json!(["staff", "team"]), vec!["team"]),
             (json!("leads"), vec!["leads"]),
             (json!(null), vec![]),
         ] {
-            let claims = ada(json!({"email_verified": true, "groups": received}));
-            assert_eq!(identity(&claims, &settings()).unwrap().groups, kept);
+            let claims = test_claims(json!({"email_verified": true, "groups": received}));
+            assert_eq!(resolve_identity(&claims, &settings()).unwrap().groups, expected);
         }
     }
 }

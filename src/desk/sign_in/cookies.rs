@@ -13,28 +13,28 @@ use serde::{Deserialize, Serialize};
 
 /// The name and lifetime of a cookie.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Cookie {
+pub(super) struct CookieSpec {
     /// With the `__Host-` prefix, browsers accept the cookie only from this exact host and over
     /// TLS.
     pub(super) name: &'static str,
-    pub(super) seconds: i64,
+    pub(super) max_age_seconds: i64,
 }
 
 /// The plaintext of a cookie. `expires_at` is in Unix seconds.
 #[derive(Deserialize, Serialize)]
-struct Content<T> {
-    until: i64,
-    says: T,
+struct CookiePayload<T> {
+    #[serde(rename = "until")] expires_at: i64,
+    #[serde(rename = "says")] value: T,
 }
 
 /// Encrypts and decrypts cookies.
-pub(super) struct Cookies {
+pub(super) struct CookieCodec {
     keyring: Keyring,
     /// Binds cookies to the identity provider's configuration, so that a change invalidates them.
     provider: String,
 }
 
-impl Cookies {
+impl CookieCodec {
     pub(super) fn new(keyring: Keyring, provider: String) -> Self {
         Self { keyring, provider }
     }
@@ -43,47 +43,47 @@ impl Cookies {
     pub(super) fn read<T: DeserializeOwned>(
         &self,
         headers: &HeaderMap,
-        cookie: Cookie,
+        cookie: CookieSpec,
     ) -> Option<T> {
-        let all = headers.get_all(header::COOKIE).iter();
-        let all = all.filter_map(|line| line.to_str().ok());
-        let mut found = all.flat_map(|line| line.split(';')).filter_map(|pair| {
+        let lines = headers.get_all(header::COOKIE).iter();
+        let lines = lines.filter_map(|line| line.to_str().ok());
+        let mut values = lines.flat_map(|line| line.split(';')).filter_map(|pair| {
             let (name, value) = pair.trim().split_once('=')?;
             (name == cookie.name).then_some(value)
         });
-        let sealed = URL_SAFE_NO_PAD.decode(found.next()?).ok()?;
-        let text = self.keyring.decrypt_token(&self.purpose(cookie), &sealed);
-        let content: Content<T> = serde_json::from_slice(&text.ok()?).ok()?;
-        (Timestamp::now().as_second() < content.until).then_some(content.says)
+        let ciphertext = URL_SAFE_NO_PAD.decode(values.next()?).ok()?;
+        let plaintext = self.keyring.decrypt_token(&self.purpose(cookie), &ciphertext);
+        let payload: CookiePayload<T> = serde_json::from_slice(&plaintext.ok()?).ok()?;
+        (Timestamp::now().as_second() < payload.expires_at).then_some(payload.value)
     }
 
     /// Returns a `Set-Cookie` header value. Fails if there is no encryption key for today.
-    pub(super) fn make<T: Serialize>(
+    pub(super) fn issue<T: Serialize>(
         &self,
-        cookie: Cookie,
-        says: &T,
+        cookie: CookieSpec,
+        value: &T,
     ) -> anyhow::Result<HeaderValue> {
-        let Cookie { name, seconds } = cookie;
-        let until = Timestamp::now().as_second().saturating_add(seconds);
-        let text = serde_json::to_vec(&Content { until, says })?;
-        let sealed = self.keyring.encrypt_token(&self.purpose(cookie), &text)?;
-        let value = URL_SAFE_NO_PAD.encode(sealed);
-        let header = format!("{name}={value}; Max-Age={seconds}; {ATTRIBUTES}");
+        let CookieSpec { name, max_age_seconds } = cookie;
+        let expires_at = Timestamp::now().as_second().saturating_add(max_age_seconds);
+        let plaintext = serde_json::to_vec(&CookiePayload { expires_at, value })?;
+        let ciphertext = self.keyring.encrypt_token(&self.purpose(cookie), &plaintext)?;
+        let encoded = URL_SAFE_NO_PAD.encode(ciphertext);
+        let header = format!("{name}={encoded}; Max-Age={max_age_seconds}; {COOKIE_ATTRIBUTES}");
         Ok(header.try_into()?)
     }
 
-    fn purpose(&self, cookie: Cookie) -> String {
+    fn purpose(&self, cookie: CookieSpec) -> String {
         format!("{} {}", cookie.name, self.provider)
     }
 }
 
 /// `SameSite=Lax`, because the cookies must accompany the cross-site navigation back from the
 /// provider.
-const ATTRIBUTES: &str = "Path=/; Secure; HttpOnly; SameSite=Lax";
+const COOKIE_ATTRIBUTES: &str = "Path=/; Secure; HttpOnly; SameSite=Lax";
 
 /// Returns a `Set-Cookie` header value that deletes the cookie.
-pub(super) fn ended(cookie: Cookie) -> HeaderValue {
-    let header = format!("{}=; Max-Age=0; {ATTRIBUTES}", cookie.name);
+pub(super) fn removal_header(cookie: CookieSpec) -> HeaderValue {
+    let header = format!("{}=; Max-Age=0; {COOKIE_ATTRIBUTES}", cookie.name);
     // Cannot fail: the name and attributes are printable ASCII.
     header
         .try_into()

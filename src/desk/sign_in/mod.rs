@@ -42,33 +42,33 @@ use futures::future::BoxFuture;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::visitor::{Reception, Visitor};
+use crate::visitor::{Authenticator, User};
 use claims::Identity;
-use cookies::{Cookie, Cookies, ended};
-use notices::Notices;
+use cookies::{CookieSpec, CookieCodec, removal_header};
+use notices::SignInNotices;
 use provider::{AuthRequestSecrets, Provider, SignInError};
 use refresh::Refresher;
-use rights::{Rights, Who};
+use rights::{PermissionChecker, Principal};
 use session::Session;
 
 /// Holds a [`Session`]. It is issued only when the provider confirms the user. Each refresh restarts its lifetime, so the session has its
 /// own absolute limit.
-const SESSION: Cookie = Cookie {
+const SESSION_COOKIE: CookieSpec = CookieSpec {
     name: "__Host-desk",
-    seconds: 10 * 3600,
+    max_age_seconds: 10 * 3600,
 };
 /// Holds a [`PendingSignIn`].
-const PENDING: Cookie = Cookie {
+const PENDING_COOKIE: CookieSpec = CookieSpec {
     name: "__Host-begin",
-    seconds: 600,
+    max_age_seconds: 600,
 };
 /// Holds a [`Postponement`].
-const POSTPONED: Cookie = Cookie {
+const POSTPONED_COOKIE: CookieSpec = CookieSpec {
     name: "__Host-postponed",
-    seconds: 600,
+    max_age_seconds: 600,
 };
 /// The maximum length of the path to return to after sign-in.
-const PATH: usize = 1024;
+const MAX_RETURN_PATH_BYTES: usize = 1024;
 /// The errors with which a provider reports that `prompt=none` is not enough.
 const INTERACTION_ERRORS: [&str; 4] = [
     "login_required",
@@ -83,15 +83,15 @@ pub struct SignInConfig {
     pub subject: ReviewScope,
     /// `spec.desk` of the RightsWorkflow.
     pub desk: DeskSpec,
-    pub secrets: PathBuf,
+    pub secrets_dir: PathBuf,
     /// The directory of the keys that encrypt cookies.
-    pub cookie_keys: PathBuf,
+    pub cookie_keys_dir: PathBuf,
 }
 
 /// Authenticates the desk's users.
 pub struct SignIn {
-    rights: Rights,
-    notices: Notices,
+    permissions: PermissionChecker,
+    notices: SignInNotices,
     /// If unset, only Kubernetes tokens are accepted.
     oidc: Option<Oidc>,
 }
@@ -99,7 +99,7 @@ pub struct SignIn {
 struct Oidc {
     provider: Arc<Provider>,
     refresher: Refresher,
-    cookies: Cookies,
+    cookies: CookieCodec,
 }
 
 /// An authorization request whose response is outstanding.
@@ -107,7 +107,7 @@ struct Oidc {
 struct PendingSignIn {
     #[serde(flatten)]
     secrets: AuthRequestSecrets,
-    to: String,
+    #[serde(rename = "to")] return_to: String,
     silently: bool,
 }
 
@@ -127,13 +127,13 @@ impl SignIn {
         let origin = config.desk.origin().map(str::to_owned);
         let oidc = match (config.desk.sign_in, origin) {
             (Some(settings), Some(origin)) => {
-                let keyring = Keyring::load(&config.cookie_keys).with_context(|| {
-                    let dir = config.cookie_keys.display();
+                let keyring = Keyring::load(&config.cookie_keys_dir).with_context(|| {
+                    let dir = config.cookie_keys_dir.display();
                     format!("failed to load the session cookie keys from {dir}")
                 })?;
-                let of = [&settings.issuer, &settings.client_id, &settings.user_claim];
-                let cookies = Cookies::new(keyring, of.map(String::as_str).join(" "));
-                let provider = Arc::new(Provider::new(settings, &origin, config.secrets));
+                let binding = [&settings.issuer, &settings.client_id, &settings.user_claim];
+                let cookies = CookieCodec::new(keyring, binding.map(String::as_str).join(" "));
+                let provider = Arc::new(Provider::new(settings, &origin, config.secrets_dir));
                 Some(Oidc {
                     provider,
                     refresher: Refresher::default(),
@@ -143,8 +143,8 @@ impl SignIn {
             _ => None,
         };
         Ok(Self {
-            notices: Notices::new(&config.subject),
-            rights: Rights::new(ReviewClient::new(config.client, config.subject)),
+            notices: SignInNotices::new(&config.subject),
+            permissions: PermissionChecker::new(ReviewClient::new(config.client, config.subject)),
             oidc,
         })
     }
@@ -153,7 +153,7 @@ impl SignIn {
     ///
     /// # Errors
     /// The response to send instead: a redirect to sign in, or the reason why access is denied.
-    pub async fn visitor(&self, request: &Parts) -> Result<Visitor, Response> {
+    pub async fn authenticate(&self, request: &Parts) -> Result<User, Response> {
         let navigation = is_navigation(request);
         // A redirect would discard the body of a POST.
         let can_redirect = navigation && request.method == Method::GET;
@@ -163,7 +163,7 @@ impl SignIn {
         let access = if let Some(oidc) = &self.oidc
             && let Some((session, outage)) = oidc.current_session(request)
         {
-            let postponed: Option<Postponement> = oidc.cookies.read(&request.headers, POSTPONED);
+            let postponed: Option<Postponement> = oidc.cookies.read(&request.headers, POSTPONED_COOKIE);
             let outage = outage || postponed == Some(Postponement::ObservedOutage);
             let now = Timestamp::now().as_second();
             let renew_early = can_redirect && postponed.is_none() && session.expires_soon(now);
@@ -177,26 +177,26 @@ impl SignIn {
                     self.notices.session_expired(navigation)
                 });
             }
-            let user = oidc.rbac_subject(&session.identity);
+            let principal = oidc.rbac_subject(&session.identity);
             mismatch = session.identity.group_mismatch;
-            self.rights.of(user).await
+            self.permissions.check(principal).await
         } else if let Some(token) = token {
-            self.rights.of(Who::Bearer(token.to_owned())).await
+            self.permissions.check(Principal::Bearer(token.to_owned())).await
         } else {
             Some(AccessDecision::Unauthenticated)
         };
         match access {
-            Some(AccessDecision::Allowed(visitor)) => Ok(visitor),
-            Some(AccessDecision::Denied(visitor)) => {
-                Err(self.notices.no_rights(&visitor, mismatch.as_ref()))
+            Some(AccessDecision::Allowed(user)) => Ok(user),
+            Some(AccessDecision::Denied(user)) => {
+                Err(self.notices.access_denied(&user, mismatch.as_ref()))
             }
             Some(AccessDecision::Unauthenticated) => Err(match &self.oidc {
                 Some(_) if can_redirect => redirect_to_sign_in(request, false),
                 Some(_) => self.notices.session_expired(navigation),
-                None if token.is_some() => self.notices.unknown_token(),
-                None => self.notices.no_door(),
+                None if token.is_some() => self.notices.invalid_token(),
+                None => self.notices.sso_not_configured(),
             }),
-            None => Err(self.notices.server_away()),
+            None => Err(self.notices.api_server_unavailable()),
         }
     }
 
@@ -216,7 +216,7 @@ impl SignIn {
     async fn authorize(
         &self,
         oidc: &Oidc,
-        to: &str,
+        return_to: &str,
         silently: bool,
         previous: Option<&Session>,
     ) -> Response {
@@ -231,22 +231,22 @@ impl SignIn {
         };
         let pending = PendingSignIn {
             secrets,
-            to: to.to_owned(),
+            return_to: return_to.to_owned(),
             silently,
         };
-        match oidc.cookies.make(PENDING, &pending) {
-            Ok(cookie) => with(self.notices.continue_at_provider(&url), [cookie]),
-            Err(e) => self.notices.broken(&e),
+        match oidc.cookies.issue(PENDING_COOKIE, &pending) {
+            Ok(cookie) => with_cookies(self.notices.continue_at_provider(&url), [cookie]),
+            Err(e) => self.notices.cookie_key_unavailable(&e),
         }
     }
 }
 
-impl Reception for SignIn {
-    fn visitor<'a>(&'a self, request: &'a Parts) -> BoxFuture<'a, Result<Visitor, Response>> {
-        self.visitor(request).boxed()
+impl Authenticator for SignIn {
+    fn authenticate<'a>(&'a self, request: &'a Parts) -> BoxFuture<'a, Result<User, Response>> {
+        self.authenticate(request).boxed()
     }
 
-    fn signs_out(&self) -> bool {
+    fn supports_sign_out(&self) -> bool {
         self.oidc.is_some()
     }
 }
@@ -261,20 +261,20 @@ impl Oidc {
             Some(Ok(refreshed)) => return Some((refreshed.clone(), false)),
             outcome => matches!(outcome, Some(Err(SignInError::Unavailable(_)))),
         };
-        let session: Session = self.cookies.read(&request.headers, SESSION)?;
+        let session: Session = self.cookies.read(&request.headers, SESSION_COOKIE)?;
         let has_ended = session.has_ended(Timestamp::now().as_second());
         (!has_ended).then_some((session, outage))
     }
 
     /// Returns the user's names in RoleBindings. Groups that the workflow no longer lists are dropped.
-    fn rbac_subject(&self, identity: &Identity) -> Who {
+    fn rbac_subject(&self, identity: &Identity) -> Principal {
         let settings = &self.provider.settings;
         let prefixed = |name: &String| format!("{}{name}", settings.prefix);
         let groups = identity
             .groups
             .iter()
             .filter(|group| settings.groups.contains(group));
-        Who::Person {
+        Principal::OidcUser {
             groups: groups.map(prefixed).collect(),
             user: prefixed(&identity.user),
         }
@@ -283,13 +283,13 @@ impl Oidc {
 
 /// Renews the session with its refresh token. This needs no redirect, so it also works for forms and background requests.
 async fn refresh_session(
-    State(desk): State<Arc<SignIn>>,
+    State(auth): State<Arc<SignIn>>,
     mut request: Request,
     next: Next,
 ) -> Response {
     let mut cookie = None;
-    if let Some(oidc) = &desk.oidc
-        && let Some(session) = oidc.cookies.read::<Session>(request.headers(), SESSION)
+    if let Some(oidc) = &auth.oidc
+        && let Some(session) = oidc.cookies.read::<Session>(request.headers(), SESSION_COOKIE)
         && let Some(token) = session.due_refresh_token(Timestamp::now().as_second())
     {
         // A failure leaves the cookie alone: another replica may just have replaced it, using the same single-use token.
@@ -298,9 +298,9 @@ async fn refresh_session(
             .refresh(&oidc.provider, token, &session)
             .await;
         if let Ok(refreshed) = &outcome {
-            match oidc.cookies.make(SESSION, refreshed) {
+            match oidc.cookies.issue(SESSION_COOKIE, refreshed) {
                 Ok(header) => cookie = Some(header),
-                Err(e) => return desk.notices.broken(&e),
+                Err(e) => return auth.notices.cookie_key_unavailable(&e),
             }
         }
         request.extensions_mut().insert(outcome);
@@ -312,7 +312,7 @@ async fn refresh_session(
             .headers_mut()
             .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     }
-    with(response, cookie)
+    with_cookies(response, cookie)
 }
 
 #[derive(Deserialize)]
@@ -323,16 +323,16 @@ struct SignInParams {
 
 /// `/sign-in`: starts the authorization code flow.
 async fn sign_in(
-    State(desk): State<Arc<SignIn>>,
+    State(auth): State<Arc<SignIn>>,
     headers: HeaderMap,
     Query(params): Query<SignInParams>,
 ) -> Response {
-    let Some(oidc) = &desk.oidc else {
-        return desk.notices.no_door();
+    let Some(oidc) = &auth.oidc else {
+        return auth.notices.sso_not_configured();
     };
-    let previous: Option<Session> = oidc.cookies.read(&headers, SESSION);
-    let to = own_path(params.to.as_deref());
-    desk.authorize(oidc, to, params.silently.is_some(), previous.as_ref())
+    let previous: Option<Session> = oidc.cookies.read(&headers, SESSION_COOKIE);
+    let return_to = safe_return_path(params.to.as_deref());
+    auth.authorize(oidc, return_to, params.silently.is_some(), previous.as_ref())
         .await
 }
 
@@ -346,20 +346,20 @@ struct CallbackParams {
 
 /// `/signed-in`: handles the provider's authorization response.
 async fn callback(
-    State(desk): State<Arc<SignIn>>,
+    State(auth): State<Arc<SignIn>>,
     headers: HeaderMap,
     Query(params): Query<CallbackParams>,
 ) -> Response {
-    let Some(oidc) = &desk.oidc else {
-        return desk.notices.no_door();
+    let Some(oidc) = &auth.oidc else {
+        return auth.notices.sso_not_configured();
     };
-    let previous: Option<Session> = oidc.cookies.read(&headers, SESSION);
-    let pending: Option<PendingSignIn> = oidc.cookies.read(&headers, PENDING);
+    let previous: Option<Session> = oidc.cookies.read(&headers, SESSION_COOKIE);
+    let pending: Option<PendingSignIn> = oidc.cookies.read(&headers, PENDING_COOKIE);
     let Some(pending) = pending.filter(|p| params.state.as_ref() == Some(&p.secrets.state)) else {
         // Another tab finished first, or the user went back in the browser's history.
         return match previous {
-            Some(_) => see("/"),
-            None => desk.notices.begun_elsewhere(),
+            Some(_) => redirect("/"),
+            None => auth.notices.sign_in_expired(),
         };
     };
     let result = if params
@@ -374,59 +374,59 @@ async fn callback(
     } else {
         let error = params.error.as_deref().unwrap_or_default();
         if pending.silently && INTERACTION_ERRORS.contains(&error) {
-            let interactive = desk
-                .authorize(oidc, &pending.to, false, previous.as_ref())
+            let interactive = auth
+                .authorize(oidc, &pending.return_to, false, previous.as_ref())
                 .await;
-            return with(interactive, [ended(SESSION)]);
+            return with_cookies(interactive, [removal_header(SESSION_COOKIE)]);
         }
         Err(SignInError::from_authorization_error(error))
     };
     let now = Timestamp::now().as_second();
     let cookie = match (result, previous) {
-        (Ok(session), _) => oidc.cookies.make(SESSION, &session),
+        (Ok(session), _) => oidc.cookies.issue(SESSION_COOKIE, &session),
         (Err(SignInError::Unavailable(_)), Some(_))
             if pending.silently && params.code.is_some() =>
         {
-            oidc.cookies.make(POSTPONED, &Postponement::ObservedOutage)
+            oidc.cookies.issue(POSTPONED_COOKIE, &Postponement::ObservedOutage)
         }
         (Err(SignInError::Unavailable(_)), Some(session))
             if pending.silently && !session.is_expired(now) =>
         {
-            oidc.cookies.make(POSTPONED, &Postponement::ReportedOutage)
+            oidc.cookies.issue(POSTPONED_COOKIE, &Postponement::ReportedOutage)
         }
         (Err(error), _) => {
-            return with(
-                desk.notices.sign_in_failed(&error),
-                [ended(PENDING), ended(SESSION)],
+            return with_cookies(
+                auth.notices.sign_in_failed(&error),
+                [removal_header(PENDING_COOKIE), removal_header(SESSION_COOKIE)],
             );
         }
     };
     match cookie {
-        Ok(cookie) => with(see(&pending.to), [ended(PENDING), cookie]),
-        Err(e) => desk.notices.broken(&e),
+        Ok(cookie) => with_cookies(redirect(&pending.return_to), [removal_header(PENDING_COOKIE), cookie]),
+        Err(e) => auth.notices.cookie_key_unavailable(&e),
     }
 }
 
 /// `/sign-out`: ends the desk's session, and links to the provider's sign-out.
-async fn sign_out(State(desk): State<Arc<SignIn>>, headers: HeaderMap) -> Response {
-    let Some(oidc) = &desk.oidc else {
-        return desk.notices.no_door();
+async fn sign_out(State(auth): State<Arc<SignIn>>, headers: HeaderMap) -> Response {
+    let Some(oidc) = &auth.oidc else {
+        return auth.notices.sso_not_configured();
     };
-    let session: Option<Session> = oidc.cookies.read(&headers, SESSION);
+    let session: Option<Session> = oidc.cookies.read(&headers, SESSION_COOKIE);
     let id_token = session.and_then(|session| session.id_token);
     let url = oidc.provider.logout_url(id_token.as_deref()).await;
-    with(desk.notices.signed_out(url.as_deref()), [ended(SESSION)])
+    with_cookies(auth.notices.signed_out(url.as_deref()), [removal_header(SESSION_COOKIE)])
 }
 
 /// Redirects to `/sign-in`, which returns to the requested page.
 fn redirect_to_sign_in(request: &Parts, silently: bool) -> Response {
-    let to = request.uri.path_and_query().map_or("/", |to| to.as_str());
+    let return_to = request.uri.path_and_query().map_or("/", |return_to| return_to.as_str());
     let mut query = form_urlencoded::Serializer::new(String::new());
-    query.append_pair("to", to);
+    query.append_pair("to", return_to);
     if silently {
         query.append_pair("silently", "yes");
     }
-    see(&format!("/sign-in?{}", query.finish()))
+    redirect(&format!("/sign-in?{}", query.finish()))
 }
 
 /// Whether the browser will display the response as a page.
@@ -434,30 +434,30 @@ fn is_navigation(request: &Parts) -> bool {
     let header = |name: &str| request.headers.get(name).and_then(|v| v.to_str().ok());
     match header("sec-fetch-mode") {
         Some(mode) => mode == "navigate",
-        None => header("accept").is_some_and(|kinds| kinds.contains("text/html")),
+        None => header("accept").is_some_and(|media_types| media_types.contains("text/html")),
     }
 }
 
 /// Returns `return_to` if it is a local path outside the sign-in routes, and `/` otherwise. This
 /// prevents open redirects.
-fn own_path(to: Option<&str>) -> &str {
-    let own = |to: &&str| {
-        to.starts_with('/')
+fn safe_return_path(return_to: Option<&str>) -> &str {
+    let is_local = |return_to: &&str| {
+        return_to.starts_with('/')
             // Browsers treat both `//` and `/\` as the start of a host name.
-            && !to.starts_with("//")
-            && !to.contains('\\')
-            && to.len() <= PATH
-            && to.bytes().all(|b| b.is_ascii_graphic())
-            && !["/sign-in", "/signed-in", "/sign-out"].iter().any(|door| to.starts_with(door))
+            && !return_to.starts_with("//")
+            && !return_to.contains('\\')
+            && return_to.len() <= MAX_RETURN_PATH_BYTES
+            && return_to.bytes().all(|b| b.is_ascii_graphic())
+            && !["/sign-in", "/signed-in", "/sign-out"].iter().any(|route| return_to.starts_with(route))
     };
-    to.filter(own).unwrap_or("/")
+    return_to.filter(is_local).unwrap_or("/")
 }
 
-fn see(place: &str) -> Response {
-    (StatusCode::SEE_OTHER, [(header::LOCATION, place)]).into_response()
+fn redirect(location: &str) -> Response {
+    (StatusCode::SEE_OTHER, [(header::LOCATION, location)]).into_response()
 }
 
-fn with(mut response: Response, cookies: impl IntoIterator<Item = HeaderValue>) -> Response {
+fn with_cookies(mut response: Response, cookies: impl IntoIterator<Item = HeaderValue>) -> Response {
     for cookie in cookies {
         response.headers_mut().append(header::SET_COOKIE, cookie);
     }

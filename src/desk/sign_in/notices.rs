@@ -11,20 +11,20 @@ use tracing::warn;
 use super::claims::GroupMismatch;
 use super::provider::SignInError;
 use crate::pages::notice::Notice;
-use crate::visitor::Visitor;
+use crate::visitor::User;
 
-const ACCOUNT: &str = "system:serviceaccount:";
+const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 
 /// Builds the pages for one workflow.
-pub(super) struct Notices {
+pub(super) struct SignInNotices {
     namespace: String,
     workflow: String,
 }
 
 /// The URL and label of the link.
-const AGAIN: (&str, &str) = ("/sign-in", "Sign in again");
+const SIGN_IN_LINK: (&str, &str) = ("/sign-in", "Sign in again");
 
-impl Notices {
+impl SignInNotices {
     pub(super) fn new(subject: &ReviewScope) -> Self {
         Self {
             namespace: subject.namespace.clone(),
@@ -32,22 +32,22 @@ impl Notices {
         }
     }
 
-    pub(super) fn no_door(&self) -> Response {
+    pub(super) fn sso_not_configured(&self) -> Response {
         let (namespace, workflow) = (&self.namespace, &self.workflow);
         Notice::new("Single sign-on is not configured")
-            .says("This workflow has no identity provider (spec.desk.signIn). If you have permission to create tokens for a \
+            .paragraph("This workflow has no identity provider (spec.desk.signIn). If you have permission to create tokens for a \
                 ServiceAccount, open the desk from a terminal:")
             .code(format!(
                 "kubectl domicile desk {workflow} -n {namespace} --as-account NAME"
             ))
-            .answer(StatusCode::UNAUTHORIZED)
+            .respond(StatusCode::UNAUTHORIZED)
     }
 
-    pub(super) fn unknown_token(&self) -> Response {
+    pub(super) fn invalid_token(&self) -> Response {
         Notice::new("Invalid token")
-            .says("The Kubernetes API server rejected the token. It is unknown, has expired, or was issued for another \
+            .paragraph("The Kubernetes API server rejected the token. It is unknown, has expired, or was issued for another \
                 audience. Open the desk again to get a new token.")
-            .answer(StatusCode::UNAUTHORIZED)
+            .respond(StatusCode::UNAUTHORIZED)
     }
 
     /// For a form or background request without a valid session. `navigation`: this page replaces the form in the browser.
@@ -58,12 +58,12 @@ impl Notices {
             "submit the form again"
         };
         Notice::new("Your session has expired")
-            .says(format!(
+            .paragraph(format!(
                 "No changes were made. Sign in again in a new tab. Then return to this tab and {retry}."
             ))
             .link("/", "Sign in again in a new tab")
             .in_new_tab()
-            .answer(StatusCode::UNAUTHORIZED)
+            .respond(StatusCode::UNAUTHORIZED)
     }
 
     /// Sends the browser to the identity provider. Chromium applies the CSP directive `form-action` to every redirect that follows a
@@ -72,25 +72,25 @@ impl Notices {
         let page = Notice::new("Signing in").link(url, "Continue to your identity provider");
         (
             [(header::REFRESH, format!("0; url={url}"))],
-            page.answer(StatusCode::OK),
+            page.respond(StatusCode::OK),
         )
             .into_response()
     }
 
-    pub(super) fn no_rights(
+    pub(super) fn access_denied(
         &self,
-        visitor: &Visitor,
+        user: &User,
         mismatch: Option<&GroupMismatch>,
     ) -> Response {
         let (namespace, workflow) = (&self.namespace, &self.workflow);
-        let user = &visitor.user;
-        let whom = match user.strip_prefix(ACCOUNT) {
+        let user_name = &user.name;
+        let subject_flag = match user_name.strip_prefix(SERVICE_ACCOUNT_PREFIX) {
             Some(account) => format!("--serviceaccount={account}"),
-            None => format!("--user={}", quoted(user)),
+            None => format!("--user={}", shell_quote(user_name)),
         };
-        let digest = Sha256::digest(user);
-        let name: String = digest.iter().take(4).map(|b| format!("{b:02x}")).collect();
-        let groups = match (visitor.groups.as_slice(), mismatch) {
+        let digest = Sha256::digest(user_name);
+        let suffix: String = digest.iter().take(4).map(|b| format!("{b:02x}")).collect();
+        let groups = match (user.groups.as_slice(), mismatch) {
             ([], Some(GroupMismatch::Overage)) => "You are in too many groups for the identity provider to list them. An administrator \
                 can limit the claim to the groups assigned to this application, or use app roles (spec.desk.signIn.groupsClaim: roles)."
                 .to_owned(),
@@ -102,36 +102,36 @@ impl Notices {
                 sample.join(", ")
             ),
             ([], None) => "You are not in any group that this desk recognizes.".to_owned(),
-            (all, _) => format!("Your groups: {}.", all.join(", ")),
+            (names, _) => format!("Your groups: {}.", names.join(", ")),
         };
         Notice::new("Access denied")
-            .says(format!(
-                "You are signed in as {user} and do not have permission to view the requests of workflow {workflow}. {groups}"
+            .paragraph(format!(
+                "You are signed in as {user_name} and do not have permission to view the requests of workflow {workflow}. {groups}"
             ))
-            .says("Ask the namespace administrator to run this command, then reload the page:")
+            .paragraph("Ask the namespace administrator to run this command, then reload the page:")
             .code(format!(
-                "kubectl -n {namespace} create rolebinding desk-{name} --clusterrole=domicile-desk {whom}"
+                "kubectl -n {namespace} create rolebinding desk-{suffix} --clusterrole=domicile-desk {subject_flag}"
             ))
             .link("/", "Reload")
-            .answer(StatusCode::FORBIDDEN)
+            .respond(StatusCode::FORBIDDEN)
     }
 
-    pub(super) fn server_away(&self) -> Response {
+    pub(super) fn api_server_unavailable(&self) -> Response {
         let notice = Notice::new("Permissions cannot be checked")
-            .says("The Kubernetes API server is not responding. Reload the page in a moment.");
-        let mut response = notice.answer(StatusCode::SERVICE_UNAVAILABLE);
+            .paragraph("The Kubernetes API server is not responding. Reload the page in a moment.");
+        let mut response = notice.respond(StatusCode::SERVICE_UNAVAILABLE);
         let headers = response.headers_mut();
         headers.insert(header::RETRY_AFTER, HeaderValue::from_static("2"));
         response
     }
 
     /// For a callback that matches no pending sign-in of this browser.
-    pub(super) fn begun_elsewhere(&self) -> Response {
+    pub(super) fn sign_in_expired(&self) -> Response {
         Notice::new("Sign-in expired")
-            .says("The sign-in took more than 10 minutes or was started in another browser. If this keeps happening, check that \
+            .paragraph("The sign-in took more than 10 minutes or was started in another browser. If this keeps happening, check that \
                 your browser accepts cookies.")
-            .link(AGAIN.0, AGAIN.1)
-            .answer(StatusCode::BAD_REQUEST)
+            .link(SIGN_IN_LINK.0, SIGN_IN_LINK.1)
+            .respond(StatusCode::BAD_REQUEST)
     }
 
     pub(super) fn sign_in_failed(&self, error: &SignInError) -> Response {
@@ -140,34 +140,34 @@ impl Notices {
             SignInError::Rejected(_) => StatusCode::FORBIDDEN,
         };
         Notice::new("Sign-in failed")
-            .says(format!("Error: {error}."))
-            .link(AGAIN.0, AGAIN.1)
-            .answer(status)
+            .paragraph(format!("Error: {error}."))
+            .link(SIGN_IN_LINK.0, SIGN_IN_LINK.1)
+            .respond(status)
     }
 
-    pub(super) fn broken(&self, error: &anyhow::Error) -> Response {
+    pub(super) fn cookie_key_unavailable(&self, error: &anyhow::Error) -> Response {
         warn!(
             error = format!("{error:#}"),
             "failed to start or complete a sign-in"
         );
         Notice::new("Sign-in failed")
-            .says("The desk cannot load a key that it needs for sign-in. Ask the workflow administrator to check the desk's logs.")
-            .answer(StatusCode::INTERNAL_SERVER_ERROR)
+            .paragraph("The desk cannot load a key that it needs for sign-in. Ask the workflow administrator to check the desk's logs.")
+            .respond(StatusCode::INTERNAL_SERVER_ERROR)
     }
 
     /// `logout_url` ends the session at the identity provider.
-    pub(super) fn signed_out(&self, elsewhere: Option<&str>) -> Response {
+    pub(super) fn signed_out(&self, logout_url: Option<&str>) -> Response {
         let notice = Notice::new("You are signed out")
-            .says("You are still signed in at your identity provider, so anyone who uses this browser can sign in again without \
+            .paragraph("You are still signed in at your identity provider, so anyone who uses this browser can sign in again without \
                 a password.");
-        let notice = match elsewhere {
-            Some(place) => notice.link(place, "Sign out of your identity provider"),
+        let notice = match logout_url {
+            Some(url) => notice.link(url, "Sign out of your identity provider"),
             None => notice,
         };
-        notice.link(AGAIN.0, AGAIN.1).answer(StatusCode::OK)
+        notice.link(SIGN_IN_LINK.0, SIGN_IN_LINK.1).respond(StatusCode::OK)
     }
 }
 
-fn quoted(word: &str) -> String {
-    format!("'{}'", word.replace('\'', r"'\''"))
+fn shell_quote(text: &str) -> String {
+    format!("'{}'", text.replace('\'', r"'\''"))
 }

@@ -190,7 +190,7 @@ impl Provider {
         }
         let scopes = scopes.into_iter().map(|scope| Scope::new(scope.to_owned()));
         scopes
-            .filter(|scope| advertised.is_none_or(|all| all.contains(scope)))
+            .filter(|scope| advertised.is_none_or(|supported| supported.contains(scope)))
             .collect()
     }
 
@@ -326,7 +326,7 @@ impl Provider {
                     })?;
             claims::merge(&mut claims, to_claims(&user_info));
         }
-        claims::identity(&claims, &self.settings).map_err(SignInError::Rejected)
+        claims::resolve_identity(&claims, &self.settings).map_err(SignInError::Rejected)
     }
 
     /// Builds a client with the current secret, which can be rotated without a restart.
@@ -339,7 +339,7 @@ impl Provider {
         let secret = ClientSecret::new(String::from_utf8_lossy(&secret).trim().to_owned());
         let methods = discovery.metadata.token_endpoint_auth_methods_supported();
         let auth_type =
-            if methods.is_none_or(|all| all.contains(&CoreClientAuthMethod::ClientSecretBasic)) {
+            if methods.is_none_or(|supported| supported.contains(&CoreClientAuthMethod::ClientSecretBasic)) {
                 AuthType::BasicAuth
             } else {
                 AuthType::RequestBody

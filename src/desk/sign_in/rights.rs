@@ -14,102 +14,102 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tracing::warn;
 
-use crate::visitor::{Permissions, Visitor};
+use crate::visitor::{Permissions, User};
 
 /// A revoked permission expires within a minute. During an API server outage, users keep their
 /// permissions for up to an hour.
-const TERMS: CacheTtls = CacheTtls {
+const CACHE_TTLS: CacheTtls = CacheTtls {
     allow: Duration::from_secs(60),
     refresh_after: Duration::from_secs(30),
     deny: Duration::from_secs(3),
     outage: Duration::from_secs(3600),
 };
 /// The timeout for all API server calls about one user.
-const CALL: Duration = Duration::from_secs(3);
+const REVIEW_TIMEOUT: Duration = Duration::from_secs(3);
 /// Applies separately to OIDC users and to bearer tokens, which any client can send.
-const AT_A_TIME: usize = 8;
+const MAX_CONCURRENT_REVIEWS: usize = 8;
 
 /// The identity whose permissions are checked.
 #[derive(Clone)]
-pub(super) enum Who {
+pub(super) enum Principal {
     /// A Kubernetes bearer token that has not been verified yet.
     Bearer(String),
     /// A user whom the identity provider authenticated, with their RBAC user and group names.
-    Person { user: String, groups: Vec<String> },
+    OidcUser { user: String, groups: Vec<String> },
 }
 
-pub(super) struct Rights {
-    questions: ReviewClient,
-    memory: AccessCache<Visitor>,
-    bearers: Arc<Semaphore>,
-    people: Arc<Semaphore>,
+pub(super) struct PermissionChecker {
+    reviewer: ReviewClient,
+    cache: AccessCache<User>,
+    bearer_permits: Arc<Semaphore>,
+    oidc_permits: Arc<Semaphore>,
 }
 
-impl Rights {
-    pub(super) fn new(questions: ReviewClient) -> Self {
+impl PermissionChecker {
+    pub(super) fn new(reviewer: ReviewClient) -> Self {
         Self {
-            questions,
-            memory: AccessCache::new(TERMS),
-            bearers: Arc::new(Semaphore::new(AT_A_TIME)),
-            people: Arc::new(Semaphore::new(AT_A_TIME)),
+            reviewer,
+            cache: AccessCache::new(CACHE_TTLS),
+            bearer_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_REVIEWS)),
+            oidc_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_REVIEWS)),
         }
     }
 
     /// Returns the principal's access, or `None` if the API server is unavailable and no cached
     /// result applies.
-    pub(super) async fn of(&self, who: Who) -> Option<AccessDecision<Visitor>> {
-        let (slot, room) = match &who {
-            Who::Bearer(token) => (self.memory.entry(&["bearer", token]), &self.bearers),
-            Who::Person { user, groups } => {
+    pub(super) async fn check(&self, principal: Principal) -> Option<AccessDecision<User>> {
+        let (slot, permits) = match &principal {
+            Principal::Bearer(token) => (self.cache.entry(&["bearer", token]), &self.bearer_permits),
+            Principal::OidcUser { user, groups } => {
                 let groups = groups.iter().map(String::as_str);
-                let of: Vec<&str> = ["person", user].into_iter().chain(groups).collect();
-                (self.memory.entry(&of), &self.people)
+                let cache_key: Vec<&str> = ["person", user].into_iter().chain(groups).collect();
+                (self.cache.entry(&cache_key), &self.oidc_permits)
             }
         };
-        let known = get_or_review(slot, |_| {
-            let (questions, room) = (self.questions.clone(), room.clone());
+        let access = get_or_review(slot, |_| {
+            let (reviewer, permits) = (self.reviewer.clone(), permits.clone());
             async move {
-                let answer = async {
-                    let _place = room.acquire().await.map_err(|_| "closing")?;
-                    ask(&questions, who).await
+                let review = async {
+                    let _permit = permits.acquire().await.map_err(|_| "closing")?;
+                    review_access(&reviewer, principal).await
                 };
-                let said = timeout(CALL, answer).await.unwrap_or(Err("timeout"));
-                if let Err(why) = said {
+                let result = timeout(REVIEW_TIMEOUT, review).await.unwrap_or(Err("timeout"));
+                if let Err(error) = result {
                     warn!(
-                        error = why,
+                        error = error,
                         "failed to check user permissions with the Kubernetes API server"
                     );
                 }
-                Ok::<_, std::convert::Infallible>(said.ok())
+                Ok::<_, std::convert::Infallible>(result.ok())
             }
         });
-        let Ok(known) = known.await;
-        known
+        let Ok(access) = access.await;
+        access
     }
 }
 
-async fn ask(questions: &ReviewClient, who: Who) -> Result<AccessDecision<Visitor>, &'static str> {
-    let (name, user) = match who {
-        Who::Bearer(token) => match questions.review_token(&token).await? {
-            Some(known) => known,
+async fn review_access(reviewer: &ReviewClient, principal: Principal) -> Result<AccessDecision<User>, &'static str> {
+    let (name, user_info) = match principal {
+        Principal::Bearer(token) => match reviewer.review_token(&token).await? {
+            Some(identity) => identity,
             None => return Ok(AccessDecision::Unauthenticated),
         },
-        Who::Person { user, groups } => {
+        Principal::OidcUser { user: user_info, groups } => {
             let info = UserInfo {
-                username: Some(user.clone()),
+                username: Some(user_info.clone()),
                 // Do not add `system:authenticated`, which is for users whom the API server itself
                 // authenticated.
                 groups: Some(groups),
                 ..UserInfo::default()
             };
-            (user, info)
+            (user_info, info)
         }
     };
     let verbs = [
         "list", "get", "create", "update", "identify", "approve", "hold", "fetch", "audit",
     ];
-    let all = verbs.map(|verb| questions.is_allowed(user.clone(), verb));
-    let all = try_join_all(all).await?;
+    let decisions = verbs.map(|verb| reviewer.is_allowed(user_info.clone(), verb));
+    let decisions = try_join_all(decisions).await?;
     let Ok(
         [
             list,
@@ -122,14 +122,14 @@ async fn ask(questions: &ReviewClient, who: Who) -> Result<AccessDecision<Visito
             fetch,
             audit,
         ],
-    ) = <[bool; 9]>::try_from(all)
+    ) = <[bool; 9]>::try_from(decisions)
     else {
         return Err("an access review returned no result");
     };
-    let visitor = Visitor {
-        user: name,
-        groups: user.groups.unwrap_or_default(),
-        may: Permissions {
+    let user = User {
+        name,
+        groups: user_info.groups.unwrap_or_default(),
+        permissions: Permissions {
             list,
             get,
             create,
@@ -142,8 +142,8 @@ async fn ask(questions: &ReviewClient, who: Who) -> Result<AccessDecision<Visito
         },
     };
     Ok(if list {
-        AccessDecision::Allowed(visitor)
+        AccessDecision::Allowed(user)
     } else {
-        AccessDecision::Denied(visitor)
+        AccessDecision::Denied(user)
     })
 }

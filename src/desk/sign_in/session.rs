@@ -51,11 +51,11 @@ impl Session {
             refresh_token,
             id_token: None,
         };
-        if !session.fits() {
+        if !session.fits_in_cookie() {
             session.refresh_token = None;
         }
         session.id_token = id_token;
-        if !session.fits() {
+        if !session.fits_in_cookie() {
             session.id_token = None;
         }
         session
@@ -78,7 +78,7 @@ impl Session {
         self.ends_at.is_some_and(|limit| now >= limit)
     }
 
-    fn fits(&self) -> bool {
+    fn fits_in_cookie(&self) -> bool {
         serde_json::to_vec(self).is_ok_and(|json| json.len() <= MAX_JSON_BYTES)
     }
 

@@ -12,7 +12,7 @@ use domicile::api::names::rights::{Role, role};
 use domicile::api::rights_workflow::Regime;
 use domicile::desk::pages;
 use domicile::desk::state::Desk;
-use domicile::desk::visitor::{Permissions, Reception, Visitor};
+use domicile::desk::visitor::{Permissions, Authenticator, User};
 use domicile::ledger::workflow_file::{Target, Workflow};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -26,20 +26,20 @@ use crate::ledger::desk::{Desk as Ledger, both};
 pub const CANARY: &str = "zanzibar.canary";
 
 /// Authenticates every request as the same user.
-struct Given(Visitor);
+struct Given(User);
 
-impl Reception for Given {
-    fn visitor<'a>(&'a self, _: &'a Parts) -> BoxFuture<'a, Result<Visitor, Response>> {
+impl Authenticator for Given {
+    fn authenticate<'a>(&'a self, _: &'a Parts) -> BoxFuture<'a, Result<User, Response>> {
         std::future::ready(Ok(self.0.clone())).boxed()
     }
 }
 
 /// Returns a user who has at most the `list` and `get` permissions.
-pub fn visitor(list: bool, get: bool) -> Visitor {
-    Visitor {
-        user: "desk:ada@example.com".to_owned(),
+pub fn visitor(list: bool, get: bool) -> User {
+    User {
+        name: "desk:ada@example.com".to_owned(),
         groups: Vec::new(),
-        may: Permissions {
+        permissions: Permissions {
             list,
             get,
             ..Permissions::default()
@@ -48,18 +48,18 @@ pub fn visitor(list: bool, get: bool) -> Visitor {
 }
 
 /// Returns a user who may read requests and the audit log, but may not identify data subjects.
-pub fn auditor() -> Visitor {
+pub fn auditor() -> User {
     let mut auditor = visitor(true, true);
-    auditor.may.audit = true;
+    auditor.permissions.audit = true;
     auditor
 }
 
 /// Returns a team lead, who has every permission except `audit`.
-pub fn lead(name: &str) -> Visitor {
-    Visitor {
-        user: format!("desk:{name}@example.com"),
+pub fn lead(name: &str) -> User {
+    User {
+        name: format!("desk:{name}@example.com"),
         groups: Vec::new(),
-        may: Permissions {
+        permissions: Permissions {
             list: true,
             get: true,
             create: true,
@@ -88,21 +88,21 @@ pub struct Page {
 }
 
 /// Creates a desk that reads the ledger from the given PostgreSQL hosts.
-pub fn desk(ledger: &Ledger, hosts: &[&str], visitor: Visitor) -> Arc<Desk> {
+pub fn desk(ledger: &Ledger, hosts: &[&str], visitor: User) -> Arc<Desk> {
     Arc::new(unshared(ledger, hosts, visitor))
 }
 
-fn unshared(ledger: &Ledger, hosts: &[&str], visitor: Visitor) -> Desk {
+fn unshared(ledger: &Ledger, hosts: &[&str], visitor: User) -> Desk {
     with_authenticator(ledger, hosts, Arc::new(Given(visitor)))
 }
 
-pub fn with_authenticator(ledger: &Ledger, hosts: &[&str], reception: Arc<dyn Reception>) -> Desk {
+pub fn with_authenticator(ledger: &Ledger, hosts: &[&str], reception: Arc<dyn Authenticator>) -> Desk {
     of_workflow(ledger, &workflow(ledger, hosts), reception)
 }
 
 /// Creates a desk whose workflow also declares `customerId`, which no target uses. One target
 /// requires `email`.
-pub fn with_second_identifier(ledger: &Ledger, visitor: Visitor) -> Arc<Desk> {
+pub fn with_second_identifier(ledger: &Ledger, visitor: User) -> Arc<Desk> {
     let mut workflow = workflow(ledger, &[&ledger.bed.address]);
     workflow.identifiers.push("customerId".into());
     let system = json!({"type": "PostgreSQL", "erase": [{"table": "customer", "where": {"email": "email"}}]});
@@ -116,7 +116,7 @@ pub fn named_desk(
     name: &str,
     targets: &[Target],
     laws: &[Regime],
-    visitor: Visitor,
+    visitor: User,
 ) -> Arc<Desk> {
     let mut workflow = workflow(ledger, &[&ledger.bed.address]);
     workflow.name = name.to_owned();
@@ -137,7 +137,7 @@ fn workflow(ledger: &Ledger, hosts: &[&str]) -> Workflow {
     .unwrap()
 }
 
-fn of_workflow(ledger: &Ledger, workflow: &Workflow, reception: Arc<dyn Reception>) -> Desk {
+fn of_workflow(ledger: &Ledger, workflow: &Workflow, reception: Arc<dyn Authenticator>) -> Desk {
     let tls = ledger.bed.path(&role(&workflow.name, Role::Desk));
     Desk::new(workflow, &tls, ledger.keys.path(), reception).unwrap()
 }
@@ -154,7 +154,7 @@ impl Bed {
     }
 
     /// Replaces the desk with one that serves `user`.
-    pub fn visitor(&mut self, visitor: Visitor) {
+    pub fn visitor(&mut self, visitor: User) {
         self.show(desk(&self.ledger, &[&self.ledger.bed.address], visitor));
     }
 
@@ -169,7 +169,7 @@ impl Bed {
     pub fn letters(&mut self, folder: &Path) {
         let hosts = [&*self.ledger.bed.address];
         let desk = unshared(&self.ledger, &hosts, visitor(true, true));
-        self.desk = Arc::new(desk.with_letters(folder));
+        self.desk = Arc::new(desk.with_letters_dir(folder));
         self.app = pages::router(self.desk.clone());
     }
 

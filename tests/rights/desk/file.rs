@@ -86,7 +86,7 @@ async fn what_takes_a_second_person_is_approved_by_another_one() {
         let ledger = &bed.ledger;
         let strict = desk(ledger, &[&ledger.bed.address], lead("ada"));
         let strict = Arc::into_inner(strict).unwrap();
-        bed.show(Arc::new(strict.second_person(&[RequestKind::Deletion])));
+        bed.show(Arc::new(strict.with_two_person_approval(&[RequestKind::Deletion])));
         let form = bed.get("/file").await;
         let id = filed(&bed.press(&form, "/file", &fields("deletion")).await);
         let receipt = bed.get(&format!("/filed/{id}")).await;
@@ -187,7 +187,7 @@ async fn what_is_wrong_is_said_at_its_field_and_nothing_is_lost() {
         );
         let ledger = &bed.ledger;
         let ending = desk(ledger, &[&ledger.bed.address], lead("ada"));
-        let ending = Arc::into_inner(ending).unwrap().closing(true);
+        let ending = Arc::into_inner(ending).unwrap().with_new_requests_rejected(true);
         bed.show(Arc::new(ending));
         let closed = bed.press(&form, "/file", &fields("deletion")).await;
         assert_eq!(closed.status, 503);
@@ -292,7 +292,7 @@ async fn a_second_open_request_of_the_same_type_is_pointed_out() {
         // Without the verb `identify`, the note is omitted: it would disclose whose request the
         // other one is.
         let mut clerk = lead("ben");
-        clerk.may.identify = false;
+        clerk.permissions.identify = false;
         bed.visitor(clerk);
         let (_, receipt) = submit(&bed, &fields("deletion")).await;
         assert!(!receipt.contains("already has"), "{receipt}");

@@ -1,7 +1,7 @@
 //! Tests how an auditor reads the audit log at the desk, downloads it, and verifies it offline.
 
 use domicile::cli::attest::{Verify, verify};
-use domicile::desk::visitor::{Permissions, Visitor};
+use domicile::desk::visitor::{Permissions, User};
 use domicile::ledger::RequestAction;
 use domicile::ledger::acts::{Refusal, RefusalReason};
 use domicile::ledger::model::{Submission, PrivacyRequestKind};
@@ -39,9 +39,9 @@ async fn an_auditor_takes_the_record_away_and_checks_it() {
 
         let may = Permissions {
             audit: true,
-            ..visitor(true, true).may
+            ..visitor(true, true).permissions
         };
-        bed.visitor(Visitor { may, ..lead("eve") });
+        bed.visitor(User { permissions: may, ..lead("eve") });
         let page = bed.get("/record").await;
         assert!(page.text.contains("href=\"/record/file\""), "{}", page.text);
         let file = bed.get("/record/file").await;

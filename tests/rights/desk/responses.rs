@@ -270,7 +270,7 @@ async fn the_register_and_the_search_show_the_day_that_was_entered() {
     bounded(async {
         let mut bed = Bed::new().await;
         let mut user = lead("ada");
-        user.may.audit = true;
+        user.permissions.audit = true;
         bed.visitor(user);
         let day = Zoned::now().date() - 10.days();
         let fields = format!(

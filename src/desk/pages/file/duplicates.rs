@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use crate::deeds;
 use crate::state::Desk;
-use crate::visitor::Visitor;
+use crate::visitor::User;
 
 /// Returns another open request of the same type that shares an identifier with the request `id`.
 ///
@@ -16,22 +16,22 @@ use crate::visitor::Visitor;
 /// is already submitted, so a failed search only omits the note.
 pub(super) async fn find_open_duplicate(
     desk: &Desk,
-    visitor: &Visitor,
-    filing: &Submission,
+    user: &User,
+    submission: &Submission,
     id: Uuid,
 ) -> Option<Uuid> {
-    if !visitor.may.identify {
+    if !user.permissions.identify {
         return None;
     }
-    let keyring = super::keyring(desk, "/file").ok()?;
-    let identifiers = filing.identifiers.iter();
+    let keyring = super::load_keyring(desk, "/file").ok()?;
+    let identifiers = submission.identifiers.iter();
     let hashes: Vec<_> = identifiers
         .map(|(name, value)| keyring.hash(name, &normalize(value)))
         .collect();
-    let user = deeds::recorded(&visitor.user);
+    let actor = deeds::actor_id(&user.name);
     let search = async {
-        match desk.writing.search_subject(&hashes, &user).await? {
-            Some(ticket) => desk.writing.search_results(ticket, &user).await,
+        match desk.writer.search_subject(&hashes, &actor).await? {
+            Some(search_id) => desk.writer.search_results(search_id, &actor).await,
             None => Ok::<_, LedgerError>(None),
         }
     };
@@ -40,6 +40,6 @@ pub(super) async fn find_open_duplicate(
         .inspect_err(|error| warn!(%error, "failed to search for duplicate requests"));
     let mut requests = found.ok()??.into_iter();
     let duplicate = requests
-        .find(|other| other.id != id && other.kind == filing.kind && !other.state.is_terminal());
+        .find(|other| other.id != id && other.kind == submission.kind && !other.state.is_terminal());
     duplicate.map(|other| other.id)
 }

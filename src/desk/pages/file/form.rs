@@ -23,45 +23,45 @@ use jiff::tz::TimeZone;
 use jiff::{Timestamp, ToSpan as _};
 use serde_json::Value;
 
-use crate::pages::act::{of_word, word};
+use crate::pages::act::{from_wire_name, to_wire_name};
 
-pub(super) const WHO: &str = "who.";
+pub(super) const IDENTIFIER_FIELD_PREFIX: &str = "who.";
 
 /// The raw values of the form.
 #[derive(Default)]
-pub(super) struct Form {
+pub(super) struct SubmissionForm {
     /// Stays the same when the form is submitted again.
-    pub(super) key: String,
+    pub(super) idempotency_key: String,
     pub(super) kind: String,
     pub(super) law: String,
     pub(super) received: String,
     pub(super) channel: String,
     pub(super) message: String,
     /// Values by identifier name. Multiple values are separated by line breaks.
-    pub(super) who: BTreeMap<String, String>,
+    pub(super) identifiers: BTreeMap<String, String>,
     /// The user has confirmed that a required identifier is not known yet.
     pub(super) incomplete: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Wrong {
+pub(super) struct FieldError {
     pub(super) field: String,
-    pub(super) why: String,
+    pub(super) message: String,
 }
 
-impl Wrong {
-    fn new(field: impl Into<String>, why: impl Into<String>) -> Self {
+impl FieldError {
+    fn new(field: impl Into<String>, message: impl Into<String>) -> Self {
         Self {
             field: field.into(),
-            why: why.into(),
+            message: message.into(),
         }
     }
 
     /// Maps a gateway validation error to its form field.
-    pub(super) fn of(fault: &Fault) -> Self {
+    pub(super) fn from_fault(fault: &Fault) -> Self {
         let mut parts = fault.pointer.split('/').skip(1);
         let field = match (parts.next(), parts.next()) {
-            (Some("identifiers"), Some(name)) => format!("{WHO}{name}"),
+            (Some("identifiers"), Some(name)) => format!("{IDENTIFIER_FIELD_PREFIX}{name}"),
             (Some("identifiers"), None) => "who".to_owned(),
             (Some("regimes"), _) => "law".to_owned(),
             (Some("receivedAt"), _) => "received".to_owned(),
@@ -76,11 +76,11 @@ impl Wrong {
     }
 }
 
-impl Form {
+impl SubmissionForm {
     /// Returns an empty form.
-    pub(super) fn new(key: String) -> Self {
+    pub(super) fn new(idempotency_key: String) -> Self {
         Self {
-            key,
+            idempotency_key,
             channel: "operator".to_owned(),
             ..Self::default()
         }
@@ -88,22 +88,22 @@ impl Form {
 
     /// Copies the type, channel, law and date of receipt from `original`, because deadlines run
     /// from the original date. Copies no personal data.
-    pub(super) fn ask_again(&mut self, first: &RequestView) {
-        self.kind = word(&first.kind);
-        self.channel = word(&first.channel);
-        self.received = receipt_date(&first.regimes, first.kind, first.received_at).to_string();
-        if let [law] = first.regimes.as_slice() {
+    pub(super) fn prefill_from(&mut self, original: &RequestView) {
+        self.kind = to_wire_name(&original.kind);
+        self.channel = to_wire_name(&original.channel);
+        self.received = receipt_date(&original.regimes, original.kind, original.received_at).to_string();
+        if let [law] = original.regimes.as_slice() {
             self.law.clone_from(law);
         }
     }
 
     /// Parses a URL-encoded form body.
-    pub(super) fn read(sent: &[u8]) -> Self {
+    pub(super) fn parse(encoded: &[u8]) -> Self {
         let mut form = Self::default();
-        for (name, value) in form_urlencoded::parse(sent) {
+        for (name, value) in form_urlencoded::parse(encoded) {
             let value = value.into_owned();
             match &*name {
-                "key" => form.key = value,
+                "key" => form.idempotency_key = value,
                 "kind" => form.kind = value,
                 "law" => form.law = value,
                 "received" => form.received = value,
@@ -111,8 +111,8 @@ impl Form {
                 "message" => form.message = value,
                 "incomplete" => form.incomplete = true,
                 other => {
-                    if let Some(identifier) = other.strip_prefix(WHO) {
-                        form.who.insert(identifier.to_owned(), value);
+                    if let Some(identifier) = other.strip_prefix(IDENTIFIER_FIELD_PREFIX) {
+                        form.identifiers.insert(identifier.to_owned(), value);
                     }
                 }
             }
@@ -122,35 +122,35 @@ impl Form {
 
     /// Validates the form and returns the request as JSON in the gateway's format. `needs_approval`
     /// decides whether another user must approve it.
-    pub(super) fn request(
+    pub(super) fn to_request(
         &self,
         workflow: &Workflow,
         now: Timestamp,
-        takes_another: impl Fn(PrivacyRequestKind, &[Regime]) -> bool,
-    ) -> Result<Value, Vec<Wrong>> {
-        let mut wrong = Vec::new();
-        let kind = of_word::<PrivacyRequestKind>(&self.kind);
+        needs_approval: impl Fn(PrivacyRequestKind, &[Regime]) -> bool,
+    ) -> Result<Value, Vec<FieldError>> {
+        let mut errors = Vec::new();
+        let kind = from_wire_name::<PrivacyRequestKind>(&self.kind);
         if kind.is_none() {
-            wrong.push(Wrong::new("kind", "select a request type"));
+            errors.push(FieldError::new("kind", "select a request type"));
         }
-        let known = |law: &Regime| workflow.regimes.contains(law);
+        let is_supported = |law: &Regime| workflow.regimes.contains(law);
         let laws = match &*self.law {
             "" => Vec::new(),
-            law => of_word(law).filter(known).into_iter().collect(),
+            law => from_wire_name(law).filter(is_supported).into_iter().collect(),
         };
         if laws.is_empty() && !self.law.is_empty() {
-            wrong.push(Wrong::new(
+            errors.push(FieldError::new(
                 "law",
                 "select one of the laws that this workflow supports",
             ));
         }
-        let received = self.received(now).unwrap_or_else(|why| {
-            wrong.push(Wrong::new("received", why));
+        let received = self.parse_received(now).unwrap_or_else(|message| {
+            errors.push(FieldError::new("received", message));
             Received::At(now)
         });
-        let identifiers = self.identifiers(workflow, &mut wrong);
-        let Some(kind) = kind.filter(|_| wrong.is_empty()) else {
-            return Err(wrong);
+        let identifiers = self.parse_identifiers(workflow, &mut errors);
+        let Some(kind) = kind.filter(|_| errors.is_empty()) else {
+            return Err(errors);
         };
         let request = Request {
             kind,
@@ -160,13 +160,13 @@ impl Form {
             message: (!self.message.trim().is_empty()).then(|| self.message.clone()),
         };
         let mut body = request.body(&self.channel, &workflow.regimes, now);
-        if takes_another(kind, &request.laws) {
+        if needs_approval(kind, &request.laws) {
             body["needsApproval"] = true.into();
         }
         Ok(body)
     }
 
-    fn received(&self, now: Timestamp) -> Result<Received, &'static str> {
+    fn parse_received(&self, now: Timestamp) -> Result<Received, &'static str> {
         let day = self.received.trim();
         if day.is_empty() {
             return Ok(Received::At(now));
@@ -182,31 +182,31 @@ impl Form {
         Ok(Received::On(day))
     }
 
-    fn identifiers(
+    fn parse_identifiers(
         &self,
         workflow: &Workflow,
-        wrong: &mut Vec<Wrong>,
+        errors: &mut Vec<FieldError>,
     ) -> BTreeMap<String, BTreeSet<String>> {
-        let before = wrong.len();
-        let mut all: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+        let errors_before = errors.len();
+        let mut identifiers: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for name in &workflow.identifiers {
-            let text = self.who.get(name).map_or("", String::as_str);
-            let writing = Writing::of(name);
-            for one in text.split(['\n', '\r']) {
-                match values(&Cell::text(one), writing, Some(Digits::Any)) {
-                    Ok(found) if found.is_empty() => {}
-                    Ok(found) => all.entry(name.clone()).or_default().extend(found),
-                    Err(why) => wrong.push(Wrong::new(format!("{WHO}{name}"), why)),
+            let text = self.identifiers.get(name).map_or("", String::as_str);
+            let format = Writing::of(name);
+            for line in text.split(['\n', '\r']) {
+                match values(&Cell::text(line), format, Some(Digits::Any)) {
+                    Ok(parsed) if parsed.is_empty() => {}
+                    Ok(parsed) => identifiers.entry(name.clone()).or_default().extend(parsed),
+                    Err(message) => errors.push(FieldError::new(format!("{IDENTIFIER_FIELD_PREFIX}{name}"), message)),
                 }
             }
         }
-        if all.is_empty() && wrong.len() == before {
-            wrong.push(Wrong::new(
+        if identifiers.is_empty() && errors.len() == errors_before {
+            errors.push(FieldError::new(
                 "who",
                 "enter at least one identifier for the data subject",
             ));
         }
-        all
+        identifiers
     }
 }
 
@@ -224,33 +224,33 @@ mod tests {
         serde_json::from_value(workflow).unwrap()
     }
 
-    fn request(sent: &str) -> Result<Value, Vec<Wrong>> {
+    fn parse_request(encoded: &str) -> Result<Value, Vec<FieldError>> {
         let now = "2026-12-24T10:00:00Z".parse().unwrap();
-        Form::read(sent.as_bytes()).request(&workflow(), now, |kind, _| kind == PrivacyRequestKind::Access)
+        SubmissionForm::parse(encoded.as_bytes()).to_request(&workflow(), now, |kind, _| kind == PrivacyRequestKind::Access)
     }
 
     #[test]
-    fn what_is_filled_in_becomes_a_request() {
-        let sent = "key=k&kind=deletion&law=us-ca-ccpa&received=2026-12-03&channel=operator&message=+&who.customerId=+4711+\
+    fn converts_form_to_request() {
+        let encoded = "key=k&kind=deletion&law=us-ca-ccpa&received=2026-12-03&channel=operator&message=+&who.customerId=+4711+\
             &who.email=Ada+%3Cada%40example.com%3E%0D%0Aada%40work.example";
         let expected = json!({
             "kind": "deletion", "regimes": ["us-ca-ccpa"], "channel": "operator", "receivedAt": "2026-12-04T07:59:59Z",
             "identifiers": {"customerId": ["4711"], "email": ["ada@example.com", "ada@work.example"]},
         });
-        assert_eq!(request(sent), Ok(expected));
-        let short =
-            request("kind=correction&channel=agent&who.email=a%40b.example&message=It%27s+Ada");
+        assert_eq!(parse_request(encoded), Ok(expected));
+        let minimal =
+            parse_request("kind=correction&channel=agent&who.email=a%40b.example&message=It%27s+Ada");
         let expected = json!({
             "kind": "correction", "channel": "agent", "receivedAt": "2026-12-24T10:00:00Z", "message": "It's Ada",
             "identifiers": {"email": ["a@b.example"]},
         });
-        assert_eq!(short, Ok(expected));
+        assert_eq!(minimal, Ok(expected));
     }
 
     #[test]
-    fn what_takes_a_second_person_waits_for_them() {
+    fn marks_request_that_needs_two_person_approval() {
         let needs_approval = |kind: &str| {
-            let request = request(&format!("kind={kind}&channel=api&who.customerId=1"));
+            let request = parse_request(&format!("kind={kind}&channel=api&who.customerId=1"));
             request.unwrap().get("needsApproval").cloned()
         };
         assert_eq!(needs_approval("access"), Some(true.into()));
@@ -258,14 +258,14 @@ mod tests {
     }
 
     #[test]
-    fn each_fault_is_said_at_its_field() {
-        let fields = |sent: &str| -> Vec<String> {
-            let wrong = request(sent).unwrap_err().into_iter();
-            wrong.map(|wrong| wrong.field).collect()
+    fn reports_each_error_at_its_field() {
+        let fields = |encoded: &str| -> Vec<String> {
+            let errors = parse_request(encoded).unwrap_err().into_iter();
+            errors.map(|errors| errors.field).collect()
         };
         assert_eq!(fields(""), ["kind", "who"]);
-        let sent = "kind=x&law=br-lgpd&received=2027-12-01&who.email=ada&who.other=1";
-        assert_eq!(fields(sent), ["kind", "law", "received", "who.email"]);
+        let encoded = "kind=x&law=br-lgpd&received=2027-12-01&who.email=ada&who.other=1";
+        assert_eq!(fields(encoded), ["kind", "law", "received", "who.email"]);
         assert_eq!(
             fields("kind=access&received=soon&who.customerId=1.23E%2B15"),
             ["received", "who.customerId"]
@@ -284,7 +284,7 @@ mod tests {
             ("", "kind"),
         ] {
             let fault = Fault::new(ProblemKind::Invalid, pointer, "why");
-            assert_eq!(Wrong::of(&fault), Wrong::new(field, "why"));
+            assert_eq!(FieldError::from_fault(&fault), FieldError::new(field, "why"));
         }
     }
 }

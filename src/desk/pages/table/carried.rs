@@ -12,54 +12,54 @@ use base64::engine::general_purpose::STANDARD;
 use domicile_ledger::sealing::Keyring;
 
 /// Large enough for a spreadsheet plus the result columns.
-const MOST: u64 = 512 << 20;
+const MAX_DECOMPRESSED_BYTES: u64 = 512 << 20;
 /// A fast zstd level, because the user is waiting.
-const EFFORT: i32 = 1;
+const COMPRESSION_LEVEL: i32 = 1;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Thing {
+pub(super) enum PayloadKind {
     /// The file as it was uploaded.
-    Table,
+    Spreadsheet,
     /// The spreadsheet with the result of each row.
     Results,
 }
 
-impl Thing {
+impl PayloadKind {
     fn purpose(self, user: &str) -> String {
-        let what = match self {
-            Self::Table => "table",
+        let name = match self {
+            Self::Spreadsheet => "table",
             Self::Results => "results",
         };
-        format!("desk/{what}/{user}")
+        format!("desk/{name}/{user}")
     }
 }
 
 /// Returns the payload in Base64. Fails if there is no encryption key for today.
-pub(super) fn seal(
+pub(super) fn encrypt(
     keyring: &Keyring,
-    thing: Thing,
+    kind: PayloadKind,
     user: &str,
     bytes: &[u8],
 ) -> anyhow::Result<String> {
-    let packed = zstd::encode_all(bytes, EFFORT).context("failed to compress the spreadsheet")?;
-    let sealed = keyring.encrypt_token(&thing.purpose(user), &packed)?;
-    Ok(STANDARD.encode(sealed))
+    let compressed = zstd::encode_all(bytes, COMPRESSION_LEVEL).context("failed to compress the spreadsheet")?;
+    let ciphertext = keyring.encrypt_token(&kind.purpose(user), &compressed)?;
+    Ok(STANDARD.encode(ciphertext))
 }
 
 /// Reverses [`encrypt`]. Fails if the payload was made for another user or kind, or if its daily
 /// key has expired.
-pub(super) fn open(
+pub(super) fn decrypt(
     keyring: &Keyring,
-    thing: Thing,
+    kind: PayloadKind,
     user: &str,
-    carried: &[u8],
+    payload: &[u8],
 ) -> anyhow::Result<Vec<u8>> {
-    let sealed = STANDARD
-        .decode(carried)
+    let ciphertext = STANDARD
+        .decode(payload)
         .context("the form data is not valid Base64")?;
-    let packed = keyring.decrypt_token(&thing.purpose(user), &sealed)?;
+    let compressed = keyring.decrypt_token(&kind.purpose(user), &ciphertext)?;
     let mut bytes = Vec::new();
-    let unpacked = zstd::Decoder::new(&packed[..])?;
-    unpacked.take(MOST).read_to_end(&mut bytes)?;
+    let decoder = zstd::Decoder::new(&compressed[..])?;
+    decoder.take(MAX_DECOMPRESSED_BYTES).read_to_end(&mut bytes)?;
     Ok(bytes)
 }

@@ -8,29 +8,29 @@ use domicile_table::settings::Settings;
 use domicile_table::{Understood, grid::letters};
 use sha2::{Digest as _, Sha256};
 
-use super::shown::display_day;
+use super::shown::display_date;
 use crate::words::IdentifierLabels;
 
 /// The user's choices, as pairs of setting and value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Choices(Vec<(String, String)>);
+pub(super) struct ImportChoices(Vec<(String, String)>);
 
-impl Choices {
+impl ImportChoices {
     /// Collects the choices from the form. New answers override earlier choices.
-    pub(super) fn of(fields: &[(String, String)]) -> Self {
+    pub(super) fn from_fields(fields: &[(String, String)]) -> Self {
         let mut choices = Self::default();
-        for (begin, setting) in [
+        for (prefix, setting) in [
             ("keep.", None),
             ("law", Some("regime")),
             ("column.", Some("column")),
             ("say.", None),
         ] {
             for (name, value) in fields.iter().filter(|(_, value)| !value.trim().is_empty()) {
-                let Some(rest) = name.strip_prefix(begin) else {
+                let Some(rest) = name.strip_prefix(prefix) else {
                     continue;
                 };
-                let named = rest.split('.').next().unwrap_or_default();
-                choices.add(setting.unwrap_or(named), value);
+                let field_setting = rest.split('.').next().unwrap_or_default();
+                choices.insert(setting.unwrap_or(field_setting), value);
             }
         }
         choices
@@ -38,18 +38,18 @@ impl Choices {
 
     /// Adds a choice, replacing any earlier one for the same setting and key. The key is the part
     /// of the value before the last `=`.
-    fn add(&mut self, setting: &str, value: &str) {
-        let about = |setting: &str, value: &str| {
-            let of = value.rsplit_once('=').map_or("", |(of, _)| of);
-            format!("{setting} {of}")
+    fn insert(&mut self, setting: &str, value: &str) {
+        let identity = |setting: &str, value: &str| {
+            let key = value.rsplit_once('=').map_or("", |(key, _)| key);
+            format!("{setting} {key}")
         };
-        let same = about(setting, value);
-        self.0.retain(|(s, v)| about(s, v) != same);
+        let new_identity = identity(setting, value);
+        self.0.retain(|(s, v)| identity(s, v) != new_identity);
         self.0.push((setting.to_owned(), value.to_owned()));
     }
 
     /// Returns the parser settings. Fails on an unknown setting or an invalid value.
-    pub(super) fn settings(&self) -> Result<Settings, String> {
+    pub(super) fn to_settings(&self) -> Result<Settings, String> {
         let mut settings = Settings::default();
         for (setting, value) in &self.0 {
             settings.choose(setting, value)?;
@@ -58,73 +58,73 @@ impl Choices {
     }
 
     /// Returns the meaning that the user selected for a column.
-    pub(super) fn column(&self, at: usize) -> Option<&str> {
-        let mut all = self.of_setting("column");
-        let wanted = letters(at);
-        let found = all.find_map(|value| value.rsplit_once('=').filter(|(of, _)| *of == wanted));
-        found.map(|(_, word)| word)
+    pub(super) fn column_mapping(&self, index: usize) -> Option<&str> {
+        let mut mappings = self.values("column");
+        let column_key = letters(index);
+        let found = mappings.find_map(|value| value.rsplit_once('=').filter(|(key, _)| *key == column_key));
+        found.map(|(_, meaning)| meaning)
     }
 
-    pub(super) fn of_setting(&self, setting: &str) -> impl Iterator<Item = &str> {
-        let all = self.0.iter().filter(move |(s, _)| s == setting);
-        all.map(|(_, value)| value.as_str())
+    pub(super) fn values(&self, setting: &str) -> impl Iterator<Item = &str> {
+        let pairs = self.0.iter().filter(move |(s, _)| s == setting);
+        pairs.map(|(_, value)| value.as_str())
     }
 
     /// Returns the choices other than the column mapping and the law, which the next page repeats
     /// as `keep.` fields.
-    pub(super) fn kept(&self) -> impl Iterator<Item = (&str, &str)> {
-        let all = self.0.iter();
-        let all = all.filter(|(setting, _)| setting != "column" && setting != "regime");
-        all.map(|(setting, value)| (setting.as_str(), value.as_str()))
+    pub(super) fn answers(&self) -> impl Iterator<Item = (&str, &str)> {
+        let pairs = self.0.iter();
+        let pairs = pairs.filter(|(setting, _)| setting != "column" && setting != "regime");
+        pairs.map(|(setting, value)| (setting.as_str(), value.as_str()))
     }
 
     /// Returns an order-independent digest. It shows whether the user changed a choice between
     /// preview and submission.
     pub(super) fn digest(&self, channel: &str) -> String {
-        let mut all = self.0.clone();
-        all.sort();
-        let digest = Sha256::digest(format!("{channel} {all:?}"));
+        let mut pairs = self.0.clone();
+        pairs.sort();
+        let digest = Sha256::digest(format!("{channel} {pairs:?}"));
         digest.iter().take(16).map(|b| format!("{b:02x}")).collect()
     }
 }
 
 /// Describes a choice for display. `sheet` is `None` if the file cannot be parsed yet.
-pub(super) fn words(
+pub(super) fn describe_choice(
     setting: &str,
     value: &str,
-    table: Option<&Understood>,
+    sheet: Option<&Understood>,
     labels: &IdentifierLabels,
 ) -> String {
-    let (of, what) = value.rsplit_once('=').unwrap_or(("", value));
+    let (key, selection) = value.rsplit_once('=').unwrap_or(("", value));
     match (setting, value) {
         ("dates", "day-first") => "Day first, as in 31/12/2026".to_owned(),
         ("dates", _) => "Month first, as in 12/31/2026".to_owned(),
         ("hidden-rows", "file") => "Include hidden rows".to_owned(),
         ("hidden-rows", _) => "Skip hidden rows".to_owned(),
-        ("rows", _) if what == "file" => format!("Submit {}", describe_rows(of)),
-        ("rows", _) => format!("Skip {}", describe_rows(of)),
+        ("rows", _) if selection == "file" => format!("Submit {}", describe_rows(key)),
+        ("rows", _) => format!("Skip {}", describe_rows(key)),
         ("header", "0") => "No header row: the first row is a request".to_owned(),
         ("header", row) => format!("The column names are in row {row}"),
-        ("received", day) => format!("Received on {}", display_day(day.to_owned())),
+        ("received", day) => format!("Received on {}", display_date(day.to_owned())),
         ("encoding", name) => format!("The text looks correct as {name}"),
         ("sheet", name) => format!("Use the sheet {name}"),
-        ("kind", _) if of.is_empty() => format!("Request type for all rows: {}", asked(what)),
-        ("kind", _) => format!("\"{of}\" means {}", asked(what)),
-        ("digits", _) if what == "any" => format!("No leading zeros are missing in {of}"),
-        ("digits", _) => format!("{of} has {what} digits: restore the leading zeros"),
+        ("kind", _) if key.is_empty() => format!("Request type for all rows: {}", kind_label(selection)),
+        ("kind", _) => format!("\"{key}\" means {}", kind_label(selection)),
+        ("digits", _) if selection == "any" => format!("No leading zeros are missing in {key}"),
+        ("digits", _) => format!("{key} has {selection} digits: restore the leading zeros"),
         ("column", _) => {
-            let columns = table.map(|table| table.columns.iter());
-            let column = columns.and_then(|mut all| all.find(|c| letters(c.at) == of));
-            let title = column.map_or_else(|| of.to_owned(), |column| column.title());
-            format!("Column {title}: {}", says(what, labels))
+            let columns = sheet.map(|sheet| sheet.columns.iter());
+            let column = columns.and_then(|mut remaining| remaining.find(|c| letters(c.at) == key));
+            let title = column.map_or_else(|| key.to_owned(), |column| column.title());
+            format!("Column {title}: {}", column_label(selection, labels))
         }
         _ => value.to_owned(),
     }
 }
 
 /// Returns the label for the meaning of a column.
-pub(super) fn says(word: &str, labels: &IdentifierLabels) -> String {
-    let label = match word {
+pub(super) fn column_label(meaning: &str, labels: &IdentifierLabels) -> String {
+    let label = match meaning {
         "" => "Ignore this column",
         "kind" => "Request type",
         "law" => "Applicable law",
@@ -136,7 +136,7 @@ pub(super) fn says(word: &str, labels: &IdentifierLabels) -> String {
     label.to_owned()
 }
 
-pub(super) fn asked(kind: &str) -> &str {
+pub(super) fn kind_label(kind: &str) -> &str {
     match kind {
         "access" => "Access",
         "correction" => "Correction",
@@ -151,15 +151,15 @@ mod tests {
 
     use super::*;
 
-    fn choices(fields: &[(&str, &str)]) -> Choices {
+    fn choices(fields: &[(&str, &str)]) -> ImportChoices {
         let fields = fields.iter();
         let fields = fields.map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-        Choices::of(&fields.collect::<Vec<_>>())
+        ImportChoices::from_fields(&fields.collect::<Vec<_>>())
     }
 
     #[test]
-    fn what_settles_a_doubt_counts_more_than_what_was_there() {
-        let found = choices(&[
+    fn new_answer_overrides_earlier_choice() {
+        let parsed = choices(&[
             ("say.column.0", "B=email"),
             ("say.dates.1", "month-first"),
             ("say.kind.2", ""),
@@ -171,10 +171,10 @@ mod tests {
             ("channel", "operator"),
         ]);
         assert_eq!(
-            (found.column(1), found.column(2), found.column(3)),
+            (parsed.column_mapping(1), parsed.column_mapping(2), parsed.column_mapping(3)),
             (Some("email"), Some("kind"), None)
         );
-        let settings = found.settings().unwrap();
+        let settings = parsed.to_settings().unwrap();
         assert_eq!(settings.dates, Some(DateOrder::MonthFirst));
         assert_eq!(settings.digits.len(), 2);
         assert!(
@@ -182,17 +182,17 @@ mod tests {
                 .digits
                 .contains(&("customerId".to_owned(), Digits::Exactly(8)))
         );
-        let kept: Vec<_> = found.kept().collect();
-        assert_eq!(kept.len(), 3, "{kept:?}");
-        assert!(choices(&[("keep.colour", "red")]).settings().is_err());
+        let answers: Vec<_> = parsed.answers().collect();
+        assert_eq!(answers.len(), 3, "{answers:?}");
+        assert!(choices(&[("keep.colour", "red")]).to_settings().is_err());
     }
 
     #[test]
-    fn the_same_choices_are_known_again_wherever_they_stood() {
-        let said = choices(&[("say.dates.0", "day-first"), ("column.0", "A=email")]);
-        let kept = choices(&[("column.0", "A=email"), ("keep.dates", "day-first")]);
-        assert_eq!(said.digest("operator"), kept.digest("operator"));
-        assert_ne!(said.digest("operator"), said.digest("agent"));
-        assert_ne!(said.digest("operator"), choices(&[]).digest("operator"));
+    fn digest_ignores_field_order_and_prefix() {
+        let answered = choices(&[("say.dates.0", "day-first"), ("column.0", "A=email")]);
+        let repeated = choices(&[("column.0", "A=email"), ("keep.dates", "day-first")]);
+        assert_eq!(answered.digest("operator"), repeated.digest("operator"));
+        assert_ne!(answered.digest("operator"), answered.digest("agent"));
+        assert_ne!(answered.digest("operator"), choices(&[]).digest("operator"));
     }
 }

@@ -29,109 +29,109 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
-use super::carried::{self, Thing};
-use super::upload::Sent;
-use super::{html, outer};
-use crate::pages::file::file_all;
-use crate::pages::short;
+use super::carried::{self, PayloadKind};
+use super::upload::ImportForm;
+use super::{html_response, page_layout};
+use crate::pages::file::submit_batch;
+use crate::pages::short_reference;
 use crate::state::Desk;
-use crate::visitor::Visitor;
+use crate::visitor::User;
 use crate::words::capitalize;
 
 /// The number of result rows on the page. The results file has all of them.
-const LINES: usize = 100;
+const MAX_DISPLAYED_ROWS: usize = 100;
 /// Marks where the streamed content goes in the layout.
-const MARK: &str = "<!--results-->";
+const CONTENT_MARKER: &str = "<!--results-->";
 
 /// An import in progress.
-pub(super) struct Work {
+pub(super) struct ImportJob {
     desk: Arc<Desk>,
-    visitor: Visitor,
+    user: User,
     keyring: Keyring,
-    table: Arc<Understood>,
+    sheet: Arc<Understood>,
     channel: String,
     /// The indices of the rows that are to be submitted.
-    requests: Vec<usize>,
+    request_indices: Vec<usize>,
     /// How many of `request_indices` have been processed.
-    sent: usize,
+    processed: usize,
     outcomes: Submissions,
     /// Set when a ledger call fails.
-    stopped: bool,
+    aborted: bool,
 }
 
-struct Line {
+struct ResultRow {
     row: u32,
     result: String,
     reference: String,
-    short: String,
+    short_reference: String,
     reason: String,
 }
 
 #[derive(Template)]
 #[template(path = "table_results.html")]
-struct Results<'a> {
-    new: usize,
-    before: usize,
-    left: usize,
-    lines: Vec<Line>,
-    more: bool,
-    carried: String,
+struct ResultsPage<'a> {
+    submitted: usize,
+    already_submitted: usize,
+    not_submitted: usize,
+    rows: Vec<ResultRow>,
+    has_more_rows: bool,
+    payload: String,
     /// The form fields and payload with which to submit the rest after a ledger failure.
-    again: Option<(&'a [(String, String)], &'a str)>,
+    retry_form: Option<(&'a [(String, String)], &'a str)>,
 }
 
 /// The state of the streamed response body.
-struct Answer {
-    work: Work,
-    form: Sent,
-    before: Option<String>,
-    after: Option<String>,
+struct ResponseStream {
+    job: ImportJob,
+    form: ImportForm,
+    page_head: Option<String>,
+    page_tail: Option<String>,
     delivery: DeliveryTracker,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl Work {
+impl ImportJob {
     pub(super) fn new(
         desk: Arc<Desk>,
-        visitor: Visitor,
+        user: User,
         keyring: Keyring,
-        table: Understood,
+        sheet: Understood,
         channel: String,
     ) -> Self {
-        let rows = table.rows.iter().enumerate();
-        let requests = rows.filter(|(_, (_, fate))| matches!(fate, Fate::File(_)));
+        let rows = sheet.rows.iter().enumerate();
+        let requests = rows.filter(|(_, (_, disposition))| matches!(disposition, Fate::File(_)));
         Self {
             desk,
-            visitor,
+            user,
             keyring,
             channel,
-            requests: requests.map(|(at, _)| at).collect(),
-            table: Arc::new(table),
-            sent: 0,
+            request_indices: requests.map(|(index, _)| index).collect(),
+            sheet: Arc::new(sheet),
+            processed: 0,
             outcomes: Submissions::new(),
-            stopped: false,
+            aborted: false,
         }
     }
 
     /// Returns a response that submits the requests as its body is read. `form` is the form that
     /// started the import.
-    pub(super) fn answer(
+    pub(super) fn into_streaming_response(
         self,
-        form: Sent,
-        place: OwnedSemaphorePermit,
+        form: ImportForm,
+        permit: OwnedSemaphorePermit,
     ) -> Result<Response, Box<Response>> {
-        let (before, after) = outer(&self.visitor).parts(&self.desk, MARK, MARK)?;
+        let (page_head, page_tail) = page_layout(&self.user).render_split(&self.desk, CONTENT_MARKER, CONTENT_MARKER)?;
         let (delivery, _) = DeliveryTracker::new();
-        let answer = Answer {
-            work: self,
+        let state = ResponseStream {
+            job: self,
             form,
-            before: Some(before),
-            after: Some(after),
+            page_head: Some(page_head),
+            page_tail: Some(page_tail),
             delivery: delivery.clone(),
-            _place: place,
+            _permit: permit,
         };
-        let pieces = stream::unfold(answer, |answer| answer.next().boxed());
-        let mut response = html(Body::from_stream(pieces));
+        let chunks = stream::unfold(state, |state| state.next_chunk().boxed());
+        let mut response = html_response(Body::from_stream(chunks));
         // A large import may exceed the maximum connection age.
         response.extensions_mut().insert(delivery);
         let close = header::HeaderValue::from_static("close");
@@ -140,94 +140,94 @@ impl Work {
     }
 
     fn is_done(&self) -> bool {
-        self.stopped || self.sent == self.requests.len()
+        self.aborted || self.processed == self.request_indices.len()
     }
 
-    async fn go_on(&mut self) {
-        let some = self.requests.iter().skip(self.sent).take(MAX_SUBMISSIONS_PER_BATCH);
-        let some: Vec<usize> = some.copied().collect();
-        let count = some.len();
+    async fn process_next_batch(&mut self) {
+        let batch = self.request_indices.iter().skip(self.processed).take(MAX_SUBMISSIONS_PER_BATCH);
+        let batch: Vec<usize> = batch.copied().collect();
+        let count = batch.len();
         let (desk, keyring) = (self.desk.clone(), self.keyring.clone());
-        let (table, channel) = (self.table.clone(), self.channel.clone());
+        let (sheet, channel) = (self.sheet.clone(), self.channel.clone());
         // Encrypting up to a thousand requests would block the async runtime's thread.
         let prepared = spawn_blocking(move || {
-            let rows = some.iter().filter_map(|at| table.rows.get(*at));
-            let requests = rows.filter_map(|(row, fate)| match fate {
+            let rows = batch.iter().filter_map(|index| sheet.rows.get(*index));
+            let requests = rows.filter_map(|(row, disposition)| match disposition {
                 Fate::File(request) => Some((*row, request)),
                 _ => None,
             });
-            let each = requests.enumerate();
-            each.map(|(n, (row, request))| {
+            let numbered = requests.enumerate();
+            numbered.map(|(n, (row, request))| {
                 (
                     (row, request.kind),
-                    prepared(&desk, &keyring, request, &channel, n),
+                    prepare_row(&desk, &keyring, request, &channel, n),
                 )
             })
             .collect::<Vec<_>>()
         });
-        match self.file(prepared.await.unwrap_or_default()).await {
-            Ok(()) => self.sent += count,
+        match self.submit(prepared.await.unwrap_or_default()).await {
+            Ok(()) => self.processed += count,
             Err(e) => {
                 warn!(error = %e, "failed to submit all requests of a spreadsheet");
-                self.stopped = true;
+                self.aborted = true;
             }
         }
     }
 
-    async fn file(
+    async fn submit(
         &mut self,
         prepared: Vec<((u32, PrivacyRequestKind), Result<PreparedSubmission, Problem>)>,
     ) -> Result<(), LedgerError> {
-        let ready = prepared.iter().filter_map(|(_, one)| one.as_ref().ok());
-        let sealed: Vec<EncryptedSubmission> = ready.map(|one| one.encrypted.clone()).collect();
-        let filed = file_all(&self.desk, &self.visitor, &sealed).await?;
-        let mut filed = filed.into_iter();
-        for (key, one) in prepared {
-            let outcome = match one {
-                Ok(one) => filed.next().map(|filed| outcome(filed, &one)),
-                Err(problem) => Some(not_filed(String::new(), problem.detail)),
+        let ready = prepared.iter().filter_map(|(_, item)| item.as_ref().ok());
+        let encrypted: Vec<EncryptedSubmission> = ready.map(|item| item.encrypted.clone()).collect();
+        let results = submit_batch(&self.desk, &self.user, &encrypted).await?;
+        let mut results = results.into_iter();
+        for (key, item) in prepared {
+            let outcome = match item {
+                Ok(item) => results.next().map(|results| row_outcome(results, &item)),
+                Err(problem) => Some(not_submitted(String::new(), problem.detail)),
             };
             self.outcomes.extend(outcome.map(|outcome| (key, outcome)));
         }
         Ok(())
     }
 
-    fn progress(&self) -> String {
+    fn render_progress(&self) -> String {
         format!(
             "<p class=\"progress\">Processed {} of {} requests.</p>\n",
-            self.sent,
-            self.requests.len()
+            self.processed,
+            self.request_indices.len()
         )
     }
 
     /// Renders the results section, which follows the last batch.
-    async fn results(&mut self, form: &Sent) -> String {
-        let (table, sent) = (self.table.clone(), std::mem::take(&mut self.outcomes));
-        let (keyring, user) = (self.keyring.clone(), self.visitor.user.clone());
-        let stopped = self.stopped;
-        let again = stopped.then(|| {
-            let carried = form.carried.as_deref().unwrap_or_default();
+    async fn render_results(&mut self, form: &ImportForm) -> String {
+        let (sheet, outcomes) = (self.sheet.clone(), std::mem::take(&mut self.outcomes));
+        let (keyring, user_name) = (self.keyring.clone(), self.user.name.clone());
+        let aborted = self.aborted;
+        let retry_form = aborted.then(|| {
+            let payload = form.payload.as_deref().unwrap_or_default();
             (
                 form.fields.clone(),
-                String::from_utf8_lossy(carried).into_owned(),
+                String::from_utf8_lossy(payload).into_owned(),
             )
         });
         let page = spawn_blocking(move || {
-            let unsent = "the ledger did not respond: import the spreadsheet again";
-            let all = results::of_all_rows(&table, &sent, unsent);
-            let separator = table.separator.unwrap_or(',');
-            let text = results::write(&table.grid, table.header, separator, &all)?;
-            let carried = carried::seal(&keyring, Thing::Results, &user, &text)?;
-            let again = again.as_ref();
-            let again = again.map(|(fields, carried)| (fields.as_slice(), carried.as_str()));
-            let requests = results::of_all_requests(&table, &sent, unsent);
-            anyhow::Ok(page(&table, &sent, &requests, carried, again).render()?)
+            let unsent_reason = "the ledger did not respond: import the spreadsheet again";
+            let row_results = results::of_all_rows(&sheet, &outcomes, unsent_reason);
+            let separator = sheet.separator.unwrap_or(',');
+            let text = results::write(&sheet.grid, sheet.header, separator, &row_results)?;
+            let payload = carried::encrypt(&keyring, PayloadKind::Results, &user_name, &text)?;
+            let retry_form = retry_form.as_ref();
+            let retry_form = retry_form.map(|(fields, payload)| (fields.as_slice(), payload.as_str()));
+            let requests = results::of_all_requests(&sheet, &outcomes, unsent_reason);
+            anyhow::Ok(results_page(&sheet, &outcomes, &requests, payload, retry_form).render()?)
         });
         match page.await {
             Ok(Ok(page)) => page,
             failed => {
-                let why = failed.map(|page| page.map(|_| ()));
-                warn!(error = ?why, "failed to render the results of a spreadsheet import");
+                let error = failed.map(|page| page.map(|_| ()));
+                warn!(error = ?error, "failed to render the results of a spreadsheet import");
                 "<p>The results could not be displayed. Import the spreadsheet again. Requests that were already submitted are \
                  not duplicated.</p>"
                     .to_owned()
@@ -236,49 +236,49 @@ impl Work {
     }
 }
 
-impl Answer {
-    async fn next(mut self) -> Option<(Result<Bytes, Infallible>, Self)> {
+impl ResponseStream {
+    async fn next_chunk(mut self) -> Option<(Result<Bytes, Infallible>, Self)> {
         self.delivery.record_progress();
-        let piece = if let Some(before) = self.before.take() {
-            before
-        } else if !self.work.is_done() {
-            self.work.go_on().await;
-            self.work.progress()
+        let chunk = if let Some(page_head) = self.page_head.take() {
+            page_head
+        } else if !self.job.is_done() {
+            self.job.process_next_batch().await;
+            self.job.render_progress()
         } else {
-            let after = self.after.take()?;
-            self.work.results(&self.form).await + &after
+            let page_tail = self.page_tail.take()?;
+            self.job.render_results(&self.form).await + &page_tail
         };
-        Some((Ok(piece.into()), self))
+        Some((Ok(chunk.into()), self))
     }
 }
 
 /// Validates and encrypts the request of one row.
-fn prepared(
+fn prepare_row(
     desk: &Desk,
     keyring: &Keyring,
     request: &Request,
     channel: &str,
     n: usize,
 ) -> Result<PreparedSubmission, Problem> {
-    let mut body = request.body(channel, &desk.rules.regimes, Timestamp::now());
-    if desk.takes_another(request.kind, &request.laws) {
+    let mut body = request.body(channel, &desk.workflow.regimes, Timestamp::now());
+    if desk.requires_two_person_approval(request.kind, &request.laws) {
         body["needsApproval"] = true.into();
     }
     // Use the same idempotency key as `kubectl domicile file`, so that imports through the desk and
     // the CLI deduplicate against each other.
     let client = format!("user/system:serviceaccount:{}:{FRONT_DESK}", desk.namespace);
     let key = scoped_idempotency_key(&client, &request.key());
-    prepare_submission(body, Way::Bulk(n), Some(key), &desk.rules, keyring)
+    prepare_submission(body, Way::Bulk(n), Some(key), &desk.workflow, keyring)
 }
 
-fn outcome(filed: SubmitResult, prepared: &PreparedSubmission) -> Outcome {
+fn row_outcome(submit_result: SubmitResult, prepared: &PreparedSubmission) -> Outcome {
     let id = prepared.submission.id;
-    let (reference, result) = match filed {
-        SubmitResult::Duplicate(first) if first != id => (first, "filed before"),
+    let (reference, result) = match submit_result {
+        SubmitResult::Duplicate(existing_id) if existing_id != id => (existing_id, "filed before"),
         SubmitResult::Created | SubmitResult::Duplicate(_) => (id, "filed"),
-        SubmitResult::Conflict(first) => {
-            let why = "already submitted with a different message, channel or set of laws";
-            return not_filed(first.to_string(), why.to_owned());
+        SubmitResult::Conflict(existing_id) => {
+            let message = "already submitted with a different message, channel or set of laws";
+            return not_submitted(existing_id.to_string(), message.to_owned());
         }
     };
     Outcome {
@@ -288,7 +288,7 @@ fn outcome(filed: SubmitResult, prepared: &PreparedSubmission) -> Outcome {
     }
 }
 
-fn not_filed(reference: String, reason: String) -> Outcome {
+fn not_submitted(reference: String, reason: String) -> Outcome {
     Outcome {
         reference,
         result: "not filed".to_owned(),
@@ -296,33 +296,33 @@ fn not_filed(reference: String, reason: String) -> Outcome {
     }
 }
 
-fn page<'a>(
-    table: &Understood,
-    sent: &Submissions,
-    all: &[(u32, Outcome)],
-    carried: String,
-    again: Option<(&'a [(String, String)], &'a str)>,
-) -> Results<'a> {
-    let count = |result: &str| sent.values().filter(|o| o.result == result).count();
-    let (new, before) = (count("filed"), count("filed before"));
-    let meant = table.rows.iter();
-    let meant = meant.filter(|(_, fate)| matches!(fate, Fate::File(_) | Fate::Not(..)));
+fn results_page<'a>(
+    sheet: &Understood,
+    outcomes: &Submissions,
+    row_results: &[(u32, Outcome)],
+    payload: String,
+    retry_form: Option<(&'a [(String, String)], &'a str)>,
+) -> ResultsPage<'a> {
+    let count = |result: &str| outcomes.values().filter(|o| o.result == result).count();
+    let (submitted, already_submitted) = (count("filed"), count("filed before"));
+    let candidates = sheet.rows.iter();
+    let candidates = candidates.filter(|(_, disposition)| matches!(disposition, Fate::File(_) | Fate::Not(..)));
     // Rows that need attention come first.
-    let (left, others): (Vec<_>, Vec<_>) = all.iter().partition(|(_, o)| o.result == "not filed");
-    let lines = left.into_iter().chain(others).take(LINES);
-    Results {
-        new,
-        before,
-        left: meant.count() - new - before,
-        lines: lines.map(line).collect(),
-        more: all.len() > LINES,
-        carried,
-        again,
+    let (failed, others): (Vec<_>, Vec<_>) = row_results.iter().partition(|(_, o)| o.result == "not filed");
+    let rows = failed.into_iter().chain(others).take(MAX_DISPLAYED_ROWS);
+    ResultsPage {
+        submitted,
+        already_submitted,
+        not_submitted: candidates.count() - submitted - already_submitted,
+        rows: rows.map(result_row).collect(),
+        has_more_rows: row_results.len() > MAX_DISPLAYED_ROWS,
+        payload,
+        retry_form,
     }
 }
 
-fn line((row, outcome): &(u32, Outcome)) -> Line {
-    Line {
+fn result_row((row, outcome): &(u32, Outcome)) -> ResultRow {
+    ResultRow {
         row: *row,
         // The values in the results file are an interface, which the CLI shares.
         result: match outcome.result.as_str() {
@@ -331,7 +331,7 @@ fn line((row, outcome): &(u32, Outcome)) -> Line {
             "not filed" => "Not submitted".to_owned(),
             other => capitalize(other),
         },
-        short: outcome.reference.parse().map(short).unwrap_or_default(),
+        short_reference: outcome.reference.parse().map(short_reference).unwrap_or_default(),
         reference: outcome.reference.clone(),
         reason: outcome.reason.clone(),
     }

@@ -14,14 +14,14 @@ use domicile_table::samples::Sample;
 use domicile_table::settings::{self, Doubt, Settings};
 use domicile_table::summary::Summary;
 
-use super::choices::{Choices, asked, says, words};
-use crate::dates::full_day;
-use crate::pages::Choice;
-use crate::pages::act::word;
+use super::choices::{ImportChoices, kind_label, column_label, describe_choice};
+use crate::dates::format_date;
+use crate::pages::FormOption;
+use crate::pages::act::to_wire_name;
 use crate::words as say;
 
-const COLUMNS: usize = 60;
-const REASONS: usize = 20;
+const MAX_DISPLAYED_COLUMNS: usize = 60;
+const MAX_DISPLAYED_ERRORS: usize = 20;
 /// Common legacy encodings, by their WHATWG names. They are offered if the file does not declare
 /// its encoding.
 const ENCODINGS: [&str; 12] = [
@@ -40,285 +40,285 @@ const ENCODINGS: [&str; 12] = [
 ];
 
 /// The form control with which the user answers a question.
-pub(super) enum Control {
+pub(super) enum InputControl {
     Radio,
     Select,
-    Day,
+    Date,
 }
 
 /// A question that resolves an ambiguity.
 pub(super) struct Question {
-    pub(super) what: String,
+    pub(super) prompt: String,
     /// The HTML field name.
     pub(super) field: String,
-    pub(super) control: Control,
-    pub(super) choices: Vec<Choice>,
+    pub(super) control: InputControl,
+    pub(super) options: Vec<FormOption>,
 }
 
 /// A column, with the meanings that the user can select for it.
-pub(super) struct Line {
+pub(super) struct ColumnMapping {
     pub(super) title: String,
     pub(super) field: String,
-    pub(super) choices: Vec<Choice>,
+    pub(super) options: Vec<FormOption>,
 }
 
 /// An answer from an earlier page.
-pub(super) struct Kept {
+pub(super) struct PreviousAnswer {
     pub(super) field: String,
     pub(super) value: String,
     pub(super) label: String,
 }
 
 /// Rows that have the same error.
-pub(super) struct Reason {
+pub(super) struct RowErrorGroup {
     pub(super) rows: String,
-    pub(super) place: String,
-    pub(super) why: String,
+    pub(super) column: String,
+    pub(super) message: String,
 }
 
 /// The preview of a successfully parsed spreadsheet.
-pub(super) struct Shown {
-    pub(super) read_as: String,
-    pub(super) rows: usize,
-    pub(super) header: Option<u32>,
-    pub(super) columns: Vec<Line>,
-    pub(super) more_columns: usize,
+pub(super) struct SheetPreview {
+    pub(super) format: String,
+    pub(super) row_count: usize,
+    pub(super) header_row: Option<u32>,
+    pub(super) columns: Vec<ColumnMapping>,
+    pub(super) hidden_column_count: usize,
     /// Values that are not recognized as request types, with the types to choose from.
-    pub(super) unknown: Vec<Question>,
+    pub(super) unknown_kinds: Vec<Question>,
     /// Recognized values, with the request types that they were mapped to.
-    pub(super) known: Vec<Question>,
-    pub(super) to_file: usize,
-    pub(super) kinds: String,
-    pub(super) days: Option<(String, String)>,
+    pub(super) known_kinds: Vec<Question>,
+    pub(super) submittable_count: usize,
+    pub(super) kind_counts: String,
+    pub(super) date_range: Option<(String, String)>,
     pub(super) samples: Vec<Sample>,
-    pub(super) same: usize,
-    pub(super) passed: usize,
-    pub(super) not_filed: usize,
-    pub(super) reasons: Vec<Reason>,
-    pub(super) more_reasons: bool,
+    pub(super) duplicate_count: usize,
+    pub(super) skipped_count: usize,
+    pub(super) invalid_count: usize,
+    pub(super) errors: Vec<RowErrorGroup>,
+    pub(super) has_more_errors: bool,
 }
 
-impl Shown {
-    pub(super) fn of(
-        table: &Understood,
-        choices: &Choices,
+impl SheetPreview {
+    pub(super) fn new(
+        sheet: &Understood,
+        choices: &ImportChoices,
         settings: &Settings,
         identifiers: &[String],
         labels: &say::IdentifierLabels,
     ) -> Self {
-        let summary = table.summary();
-        let named = |column: &&Column| column.name.is_some() || column.meaning != Meaning::Unused;
-        let columns = table.columns.iter().filter(named);
-        let all = columns.clone().count();
+        let summary = sheet.summary();
+        let is_relevant = |column: &&Column| column.name.is_some() || column.meaning != Meaning::Unused;
+        let columns = sheet.columns.iter().filter(is_relevant);
+        let column_count = columns.clone().count();
         let kinds = summary.kinds.iter();
-        let kinds = kinds.map(|(kind, n)| format!("{}: {n}", asked(kind)));
+        let kinds = kinds.map(|(kind, n)| format!("{}: {n}", kind_label(kind)));
         let kinds: Vec<String> = kinds.collect();
-        let (words, taken) = match settings.kind {
+        let (unknown_values, known_values) = match settings.kind {
             None => (
-                unknown(table, &settings.kinds),
-                known(table, &settings.kinds),
+                unknown(sheet, &settings.kinds),
+                known(sheet, &settings.kinds),
             ),
             Some(_) => Default::default(),
         };
-        let first = words.len();
+        let offset = unknown_values.len();
         Self {
-            read_as: table.read_as.join(", "),
-            rows: table.row_count(),
-            header: table.header,
+            format: sheet.read_as.join(", "),
+            row_count: sheet.row_count(),
+            header_row: sheet.header,
             columns: columns
-                .take(COLUMNS)
-                .map(|column| line(column, choices, identifiers, labels))
+                .take(MAX_DISPLAYED_COLUMNS)
+                .map(|column| column_mapping(column, choices, identifiers, labels))
                 .collect(),
-            more_columns: all.saturating_sub(COLUMNS),
-            unknown: words
+            hidden_column_count: column_count.saturating_sub(MAX_DISPLAYED_COLUMNS),
+            unknown_kinds: unknown_values
                 .iter()
                 .enumerate()
-                .map(|(n, word)| about_word(n, word, "Not a request type (skip these rows)"))
+                .map(|(n, value)| kind_question(n, value, "Not a request type (skip these rows)"))
                 .collect(),
-            known: taken
+            known_kinds: known_values
                 .iter()
                 .enumerate()
-                .map(|(n, (word, kinds))| {
-                    let labels = kinds.iter().map(|kind| asked(&kind.to_string()).to_owned());
-                    about_word(first + n, word, &labels.collect::<Vec<_>>().join(" and "))
+                .map(|(n, (value, kinds))| {
+                    let labels = kinds.iter().map(|kind| kind_label(&kind.to_string()).to_owned());
+                    kind_question(offset + n, value, &labels.collect::<Vec<_>>().join(" and "))
                 })
                 .collect(),
-            to_file: summary.to_file(),
-            kinds: kinds.join(", "),
-            samples: table.samples(),
-            same: summary.same,
-            passed: summary.passed,
-            not_filed: summary.not_filed(),
-            reasons: reasons(&summary),
-            more_reasons: summary.refused.len() > REASONS,
-            days: summary
+            submittable_count: summary.to_file(),
+            kind_counts: kinds.join(", "),
+            samples: sheet.samples(),
+            duplicate_count: summary.same,
+            skipped_count: summary.passed,
+            invalid_count: summary.not_filed(),
+            errors: row_errors(&summary),
+            has_more_errors: summary.refused.len() > MAX_DISPLAYED_ERRORS,
+            date_range: summary
                 .days
-                .map(|(first, last)| (display_day(first), display_day(last))),
+                .map(|(offset, last)| (display_date(offset), display_date(last))),
         }
     }
 }
 
 /// Converts an ISO 8601 date to the format that all pages use.
-pub(super) fn display_day(day: String) -> String {
-    day.parse().map_or(day, full_day)
+pub(super) fn display_date(day: String) -> String {
+    day.parse().map_or(day, format_date)
 }
 
-fn line(
+fn column_mapping(
     column: &Column,
-    choices: &Choices,
+    choices: &ImportChoices,
     identifiers: &[String],
     labels: &say::IdentifierLabels,
-) -> Line {
-    let place = letters(column.at);
-    let chosen = choices.column(column.at);
-    let understood = column.meaning.keyword();
+) -> ColumnMapping {
+    let column_key = letters(column.at);
+    let selected = choices.column_mapping(column.at);
+    let detected = column.meaning.keyword();
     // Unless the user has selected a meaning, it is detected again on each parse.
-    let mut all = match chosen {
-        None => vec![Choice::new("", says(understood, labels), true)],
-        Some(_) => vec![Choice::new("", "Detect from the column name", false)],
+    let mut options = match selected {
+        None => vec![FormOption::new("", column_label(detected, labels), true)],
+        Some(_) => vec![FormOption::new("", "Detect from the column name", false)],
     };
-    let words = identifiers.iter().map(String::as_str);
-    let words = words.chain(["kind", "received", "law", "message", "status", ""]);
-    let words = words.filter(|word| chosen.is_some() || *word != understood);
-    all.extend(words.map(|word| {
-        Choice::new(
-            format!("{place}={word}"),
-            says(word, labels),
-            chosen == Some(word),
+    let meanings = identifiers.iter().map(String::as_str);
+    let meanings = meanings.chain(["kind", "received", "law", "message", "status", ""]);
+    let meanings = meanings.filter(|meaning| selected.is_some() || *meaning != detected);
+    options.extend(meanings.map(|meaning| {
+        FormOption::new(
+            format!("{column_key}={meaning}"),
+            column_label(meaning, labels),
+            selected == Some(meaning),
         )
     }));
-    Line {
+    ColumnMapping {
         title: column.title(),
         field: format!("column.{}", column.at),
-        choices: all,
+        options,
     }
 }
 
 /// Asks which request type a cell value means. `default_label` describes the current
 /// interpretation.
-fn about_word(n: usize, word: &str, taken: &str) -> Question {
+fn kind_question(n: usize, value: &str, default_label: &str) -> Question {
     let kinds = ["deletion", "access", "correction", "opt-out"];
-    let kinds = kinds.map(|kind| Choice::new(format!("{word}={kind}"), asked(kind), false));
-    let none = Choice::new("", taken, true);
-    let kinds = kinds.into_iter().filter(|kind| kind.label != taken);
+    let kinds = kinds.map(|kind| FormOption::new(format!("{value}={kind}"), kind_label(kind), false));
+    let default_option = FormOption::new("", default_label, true);
+    let kinds = kinds.into_iter().filter(|kind| kind.label != default_label);
     Question {
-        what: word.to_owned(),
+        prompt: value.to_owned(),
         field: format!("say.kind.w{n}"),
-        control: Control::Select,
-        choices: std::iter::once(none).chain(kinds).collect(),
+        control: InputControl::Select,
+        options: std::iter::once(default_option).chain(kinds).collect(),
     }
 }
 
-fn reasons(summary: &Summary<'_>) -> Vec<Reason> {
-    let some = summary.refused.iter().take(REASONS);
-    some.map(|refused| {
-        let first: Vec<String> = refused.rows.iter().take(5).map(u32::to_string).collect();
-        let more = match refused.rows.len().saturating_sub(5) {
+fn row_errors(summary: &Summary<'_>) -> Vec<RowErrorGroup> {
+    let groups = summary.refused.iter().take(MAX_DISPLAYED_ERRORS);
+    groups.map(|group| {
+        let first_rows: Vec<String> = group.rows.iter().take(5).map(u32::to_string).collect();
+        let more = match group.rows.len().saturating_sub(5) {
             0 => String::new(),
             more => format!(" and {more} more"),
         };
-        let word = if refused.rows.len() == 1 {
+        let noun = if group.rows.len() == 1 {
             "Row"
         } else {
             "Rows"
         };
-        Reason {
-            rows: format!("{word} {}{more}", first.join(", ")),
-            place: refused
+        RowErrorGroup {
+            rows: format!("{noun} {}{more}", first_rows.join(", ")),
+            column: group
                 .column
                 .map(|c| format!("column {}", c.title()))
                 .unwrap_or_default(),
-            why: refused.why.to_owned(),
+            message: group.why.to_owned(),
         }
     })
     .collect()
 }
 
 /// Returns the questions that resolve the ambiguities.
-pub(super) fn questions(
-    doubts: &[Doubt],
-    table: Option<&Understood>,
+pub(super) fn ambiguity_questions(
+    ambiguities: &[Doubt],
+    sheet: Option<&Understood>,
     labels: &say::IdentifierLabels,
 ) -> Vec<Question> {
     // A form field holds one setting, so each alternative setting gets a question of its own.
-    let alternatives = doubts.iter().flat_map(|doubt| {
-        let mut settings = doubt
+    let alternatives = ambiguities.iter().flat_map(|ambiguity| {
+        let mut settings = ambiguity
             .settled_by
-            .chunk_by(|one, other| one.setting == other.setting);
+            .chunk_by(|left, right| left.setting == right.setting);
         let first: &[settings::Choice] = settings.next().unwrap_or_default();
         let others = settings.map(|options| ("Or, for all rows:", options));
-        std::iter::once((doubt.what.as_str(), first)).chain(others)
+        std::iter::once((ambiguity.what.as_str(), first)).chain(others)
     });
     alternatives
         .enumerate()
-        .map(|(n, (what, options))| {
+        .map(|(n, (prompt, options))| {
             let setting = options.first().map_or("", |choice| choice.setting);
-            let mut choices: Vec<Choice> = options
+            let mut choices: Vec<FormOption> = options
                 .iter()
-                .map(|c| Choice::new(&c.value, words(c.setting, &c.value, table, labels), false))
+                .map(|c| FormOption::new(&c.value, describe_choice(c.setting, &c.value, sheet, labels), false))
                 .collect();
             let control = match setting {
-                "received" => Control::Day,
+                "received" => InputControl::Date,
                 "encoding" => {
                     let guessed = choices.first().map(|c| c.value.to_ascii_lowercase());
                     let others = ENCODINGS
                         .iter()
                         .filter(|name| Some(**name) != guessed.as_deref());
                     choices.extend(others.map(|name| {
-                        Choice::new(*name, format!("Read the file as {name} instead"), false)
+                        FormOption::new(*name, format!("Read the file as {name} instead"), false)
                     }));
-                    choices.insert(0, Choice::new("", "", true));
-                    Control::Select
+                    choices.insert(0, FormOption::new("", "", true));
+                    InputControl::Select
                 }
-                _ => Control::Radio,
+                _ => InputControl::Radio,
             };
             Question {
-                what: what.to_owned(),
+                prompt: prompt.to_owned(),
                 field: format!("say.{setting}.{n}"),
                 control,
-                choices,
+                options: choices,
             }
         })
         .collect()
 }
 
 /// Returns the answers that the user gave on earlier pages.
-pub(super) fn kept(
-    choices: &Choices,
-    table: Option<&Understood>,
+pub(super) fn previous_answers(
+    choices: &ImportChoices,
+    sheet: Option<&Understood>,
     labels: &say::IdentifierLabels,
-) -> Vec<Kept> {
-    let all = choices.kept();
-    all.map(|(setting, value)| Kept {
+) -> Vec<PreviousAnswer> {
+    let answers = choices.answers();
+    answers.map(|(setting, value)| PreviousAnswer {
         field: format!("keep.{setting}"),
         value: value.to_owned(),
-        label: words(setting, value, table, labels),
+        label: describe_choice(setting, value, sheet, labels),
     })
     .collect()
 }
 
-pub(super) fn channels(chosen: &str) -> Vec<Choice> {
-    let all = [
+pub(super) fn channel_options(selected: &str) -> Vec<FormOption> {
+    let options = [
         Channel::Operator,
         Channel::Agent,
         Channel::Registry,
         Channel::Api,
     ];
-    let all = all.map(|channel| {
-        let value = word(&channel);
-        Choice::new(&*value, say::channel(channel), value == chosen)
+    let options = options.map(|channel| {
+        let value = to_wire_name(&channel);
+        FormOption::new(&*value, say::channel_label(channel), value == selected)
     });
-    all.into()
+    options.into()
 }
 
 /// Returns the laws that can be applied to all rows. Empty if the workflow has only one.
-pub(super) fn laws(regimes: &[Regime], chosen: Option<&str>) -> Vec<Choice> {
+pub(super) fn law_options(regimes: &[Regime], selected: Option<&str>) -> Vec<FormOption> {
     if regimes.len() < 2 {
         return Vec::new();
     }
-    let all = regimes.iter().map(|law| {
+    let options = regimes.iter().map(|law| {
         let id = rules(*law).id;
-        Choice::new(id, rules(*law).title, chosen == Some(id))
+        FormOption::new(id, rules(*law).title, selected == Some(id))
     });
-    all.collect()
+    options.collect()
 }

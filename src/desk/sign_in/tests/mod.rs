@@ -18,7 +18,7 @@ const DESK: &str = "https://desk.example";
 
 /// A desk and one browser. The desk's pages show their path, and the user's name and groups.
 struct Fixture {
-    desk: Arc<SignIn>,
+    auth: Arc<SignIn>,
     provider: Arc<IdentityProvider>,
     server: Arc<ApiServer>,
     cookies: Mutex<BTreeMap<String, String>>,
@@ -27,14 +27,14 @@ struct Fixture {
 
 impl Fixture {
     async fn new() -> Self {
-        Self::with(|_| {}).await
+        Self::with_spec(|_| {}).await
     }
 
-    async fn with(edit_spec: impl FnOnce(&mut Value)) -> Self {
+    async fn with_spec(edit_spec: impl FnOnce(&mut Value)) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let provider = IdentityProvider::start(dir.path()).await;
-        let mut desk = json!({"url": DESK, "signIn": provider.settings()});
-        edit_spec(&mut desk);
+        let mut spec = json!({"url": DESK, "signIn": provider.settings()});
+        edit_spec(&mut spec);
         let keys = dir.path().join("keys");
         std::fs::create_dir(&keys).unwrap();
         // A test may run at midnight.
@@ -51,12 +51,12 @@ impl Fixture {
                 workflow: "consumers".into(),
                 audiences: vec!["domicile".into()],
             },
-            desk: serde_json::from_value(desk).unwrap(),
-            secrets: dir.path().join("desk"),
-            cookie_keys: keys,
+            desk: serde_json::from_value(spec).unwrap(),
+            secrets_dir: dir.path().join("desk"),
+            cookie_keys_dir: keys,
         };
         Self {
-            desk: Arc::new(SignIn::new(config).unwrap()),
+            auth: Arc::new(SignIn::new(config).unwrap()),
             provider,
             server,
             cookies: Mutex::default(),
@@ -74,16 +74,16 @@ impl Fixture {
             .header("sec-fetch-mode", mode)
             .header("cookie", cookies.join("; "))
             .body(Body::empty());
-        let page = async |State(desk): State<Arc<SignIn>>, request: Parts| {
-            let user = desk.visitor(&request).await;
-            user.map(|user| format!("{} {} {}", request.uri, user.user, user.groups.join(",")))
+        let page = async |State(auth): State<Arc<SignIn>>, request: Parts| {
+            let user = auth.authenticate(&request).await;
+            user.map(|user| format!("{} {} {}", request.uri, user.name, user.groups.join(",")))
                 .into_response()
         };
         let pages = Router::new()
             .route("/", axum::routing::any(page))
-            .with_state(self.desk.clone());
+            .with_state(self.auth.clone());
         let response = self
-            .desk
+            .auth
             .clone()
             .attach(pages)
             .oneshot(request.unwrap())
@@ -98,9 +98,9 @@ impl Fixture {
             assert!(cookie.len() < 3100, "{} bytes", cookie.len());
             let (name, rest) = cookie.split_once('=').unwrap();
             let value = rest.split(';').next().unwrap();
-            let mut all = self.cookies.lock().unwrap();
-            all.insert(name.to_owned(), value.to_owned());
-            all.retain(|_, value| !value.is_empty());
+            let mut jar = self.cookies.lock().unwrap();
+            jar.insert(name.to_owned(), value.to_owned());
+            jar.retain(|_, value| !value.is_empty());
         }
         response
     }
@@ -130,7 +130,7 @@ impl Fixture {
             let response = self.send("GET", "navigate", &path).await;
             match self.next_path(&response) {
                 Some(next) => path = next,
-                None => return (response.status(), text(response).await),
+                None => return (response.status(), body_text(response).await),
             }
         }
         panic!("redirect loop at {path}");
@@ -152,7 +152,7 @@ impl Fixture {
 
     /// Simulates that `minutes` pass, for the session and for the cached discovery.
     async fn advance(&self, minutes: i64) {
-        self.desk
+        self.auth
             .oidc
             .as_ref()
             .unwrap()
@@ -162,10 +162,10 @@ impl Fixture {
         let mut cookies = self.cookies.lock().unwrap();
         let session = self.provider.backdate_session(
             &self.dir.path().join("keys"),
-            &cookies[SESSION.name],
+            &cookies[SESSION_COOKIE.name],
             minutes,
         );
-        *cookies = BTreeMap::from([(SESSION.name.to_owned(), session)]);
+        *cookies = BTreeMap::from([(SESSION_COOKIE.name.to_owned(), session)]);
     }
 
     fn authorizations(&self) -> Vec<Params> {
@@ -178,7 +178,7 @@ impl Fixture {
     }
 }
 
-async fn text(response: Response) -> String {
+async fn body_text(response: Response) -> String {
     let body = to_bytes(response.into_body(), 1 << 20).await.unwrap();
     String::from_utf8(body.to_vec())
         .unwrap()
@@ -187,7 +187,7 @@ async fn text(response: Response) -> String {
 }
 
 #[tokio::test]
-async fn a_user_signs_in_and_returns_to_the_requested_page() {
+async fn sign_in_returns_to_requested_page() {
     let fixture = Fixture::new().await;
     let (_, page) = fixture.open("/?state=open&kind=deletion").await;
     assert_eq!(
@@ -196,7 +196,7 @@ async fn a_user_signs_in_and_returns_to_the_requested_page() {
     );
     assert_eq!(fixture.authorizations()[0]["scope"], "openid email groups");
     let names: Vec<String> = fixture.cookies.lock().unwrap().keys().cloned().collect();
-    assert_eq!(names, [SESSION.name]);
+    assert_eq!(names, [SESSION_COOKIE.name]);
     // Search for a long word, because the ciphertext can contain any three letters by chance.
     assert!(!format!("{:?}", fixture.cookies).contains("example"));
 }
@@ -205,7 +205,7 @@ async fn a_user_signs_in_and_returns_to_the_requested_page() {
 async fn sign_out_links_to_the_provider_with_the_id_token() {
     let fixture = Fixture::new().await;
     fixture.assert_admitted().await;
-    let page = text(fixture.send("POST", "navigate", "/sign-out").await).await;
+    let page = body_text(fixture.send("POST", "navigate", "/sign-out").await).await;
     let link = format!("{}/logout?id_token_hint=ey", fixture.provider.issuer);
     assert!(
         page.contains(&link) && page.contains("&client_id=desk"),
@@ -216,12 +216,12 @@ async fn sign_out_links_to_the_provider_with_the_id_token() {
     // An ID token that is too large for the cookie is dropped.
     fixture.set_claim("padding", json!("x".repeat(3000)));
     fixture.assert_admitted().await;
-    let page = text(fixture.send("POST", "navigate", "/sign-out").await).await;
+    let page = body_text(fixture.send("POST", "navigate", "/sign-out").await).await;
     assert!(page.contains("/logout?client_id=desk"), "{page}");
 }
 
 #[tokio::test]
-async fn a_code_is_valid_only_for_the_sign_in_that_requested_it() {
+async fn code_is_valid_only_for_its_own_sign_in() {
     let fixture = Fixture::new().await;
     let start = async || {
         fixture
@@ -240,7 +240,7 @@ async fn a_code_is_valid_only_for_the_sign_in_that_requested_it() {
 
 #[tokio::test]
 async fn configured_scopes_replace_the_defaults() {
-    let fixture = Fixture::with(|spec| {
+    let fixture = Fixture::with_spec(|spec| {
         spec["signIn"]["scopes"] = json!(["openid", "email", "offline_access"]);
     })
     .await;
@@ -260,8 +260,8 @@ async fn configured_scopes_replace_the_defaults() {
 }
 
 #[tokio::test]
-async fn a_misspelled_issuer_is_reported_with_the_correct_one() {
-    let fixture = Fixture::with(|spec| {
+async fn misspelled_issuer_error_names_correct_issuer() {
+    let fixture = Fixture::with_spec(|spec| {
         let issuer = &mut spec["signIn"]["issuer"];
         *issuer = json!(format!("{}/", issuer.as_str().unwrap()));
     })
@@ -278,7 +278,7 @@ async fn a_misspelled_issuer_is_reported_with_the_correct_one() {
 }
 
 #[tokio::test]
-async fn a_user_without_permissions_sees_why_no_group_matched() {
+async fn access_denied_page_explains_group_mismatch() {
     let fixture = Fixture::new().await;
     fixture.set_claim("email", json!("o'neil@example.com"));
     for (groups, claim_names, explanation) in [
@@ -303,19 +303,19 @@ async fn a_user_without_permissions_sees_why_no_group_matched() {
 }
 
 #[tokio::test]
-async fn tokens_are_taken_as_at_the_gateway_and_people_work_on_without_the_api_server() {
-    let fixture = Fixture::with(|spec| *spec = json!({})).await;
-    let visit = async |token: &str| {
+async fn accepts_bearer_token_and_survives_api_server_outage() {
+    let fixture = Fixture::with_spec(|spec| *spec = json!({})).await;
+    let authenticate = async |token: &str| {
         let request = Request::get("/").header("authorization", format!("Bearer {token}"));
         let request = request.body(()).unwrap().into_parts().0;
-        fixture.desk.visitor(&request).await.map_err(|r| r.status())
+        fixture.auth.authenticate(&request).await.map_err(|r| r.status())
     };
-    let clerk = visit("clerk-token").await.unwrap();
-    assert_eq!(clerk.user, "system:serviceaccount:records:clerk");
-    assert_eq!(visit("nobody's").await, Err(StatusCode::UNAUTHORIZED));
-    fixture.server.goes_away();
-    assert_eq!(visit("clerk-token").await, Ok(clerk));
-    assert_eq!(visit("another").await, Err(StatusCode::SERVICE_UNAVAILABLE));
+    let clerk = authenticate("clerk-token").await.unwrap();
+    assert_eq!(clerk.name, "system:serviceaccount:records:clerk");
+    assert_eq!(authenticate("nobody's").await, Err(StatusCode::UNAUTHORIZED));
+    fixture.server.set_unavailable();
+    assert_eq!(authenticate("clerk-token").await, Ok(clerk));
+    assert_eq!(authenticate("another").await, Err(StatusCode::SERVICE_UNAVAILABLE));
     let (status, text) = fixture.open("/").await;
     assert_eq!(status, StatusCode::UNAUTHORIZED);
     assert!(
@@ -325,11 +325,11 @@ async fn tokens_are_taken_as_at_the_gateway_and_people_work_on_without_the_api_s
 }
 
 #[test]
-fn people_are_brought_back_to_the_desk_and_nowhere_else() {
-    for own in ["/", "/requests?state=open&after=x", "/requests/06GW"] {
-        assert_eq!(own_path(Some(own)), own);
+fn return_path_rejects_external_and_sign_in_urls() {
+    for local in ["/", "/requests?state=open&after=x", "/requests/06GW"] {
+        assert_eq!(safe_return_path(Some(local)), local);
     }
-    for elsewhere in [
+    for rejected in [
         "",
         "requests",
         "//evil.example",
@@ -339,7 +339,7 @@ fn people_are_brought_back_to_the_desk_and_nowhere_else() {
         "/sign-out",
         "/sign-in?to=/",
     ] {
-        assert_eq!(own_path(Some(elsewhere)), "/", "{elsewhere}");
+        assert_eq!(safe_return_path(Some(rejected)), "/", "{rejected}");
     }
-    assert_eq!(own_path(None), "/");
+    assert_eq!(safe_return_path(None), "/");
 }

@@ -99,24 +99,24 @@ impl IdentityProvider {
     /// Starts the provider, and writes the client secret and CA certificate for the desk into
     /// `dir`.
     pub async fn start(dir: &Path) -> Arc<Self> {
-        let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        let certified = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
         let secrets = dir.join("desk");
         let write = |path: &Path, text: &str| {
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, text).unwrap();
         };
         write(&secrets.join(files::CLIENT_SECRET), "s:cret\n");
-        write(&secrets.join(files::PROVIDER_CA), &made.cert.pem());
+        write(&secrets.join(files::PROVIDER_CA), &certified.cert.pem());
         let serving = dir.join("serving");
-        write(&serving.join("tls.crt"), &made.cert.pem());
-        write(&serving.join("tls.key"), &made.signing_key.serialize_pem());
+        write(&serving.join("tls.crt"), &certified.cert.pem());
+        write(&serving.join("tls.key"), &certified.signing_key.serialize_pem());
         let files = tls::TlsFiles {
             serving_dir: serving,
             ..tls::TlsFiles::default()
         };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let (keep, phase) = watch::channel(serve::ServerPhase::Serving);
+        let (phase_tx, phase) = watch::channel(serve::ServerPhase::Serving);
         // Auth0 sends `updated_at` as a string, contrary to the standard.
         let user = json!({
             "sub": "7", "email": "ada@example.com", "email_verified": true, "groups": ["staff", "team"],
@@ -128,7 +128,7 @@ impl IdentityProvider {
                 user: Some(user),
                 ..ProviderState::default()
             }),
-            _serving: keep,
+            _serving: phase_tx,
         });
         let app = Router::new()
             .route("/realm/.well-known/openid-configuration", get(discovery))
@@ -152,8 +152,8 @@ impl IdentityProvider {
         provider
     }
 
-    pub fn change<T>(&self, change: impl FnOnce(&mut ProviderState) -> T) -> T {
-        change(&mut self.state.lock().unwrap())
+    pub fn change<T>(&self, access: impl FnOnce(&mut ProviderState) -> T) -> T {
+        access(&mut self.state.lock().unwrap())
     }
 
     /// The `signIn` section of a desk that uses this provider.
@@ -209,10 +209,10 @@ async fn discovery(State(provider): Provider) -> Response {
         return status.into_response();
     }
     let issuer = &provider.issuer;
-    let at = |path: &str| format!("{issuer}/{path}");
+    let endpoint = |path: &str| format!("{issuer}/{path}");
     Json(json!({
-        "issuer": issuer, "authorization_endpoint": at("authorize"), "token_endpoint": at("token"), "jwks_uri": at("keys"),
-        "userinfo_endpoint": at("userinfo"), "end_session_endpoint": at("logout"),
+        "issuer": issuer, "authorization_endpoint": endpoint("authorize"), "token_endpoint": endpoint("token"), "jwks_uri": endpoint("keys"),
+        "userinfo_endpoint": endpoint("userinfo"), "end_session_endpoint": endpoint("logout"),
         "scopes_supported": ["openid", "email", "groups", "phone"], "response_types_supported": ["code"],
         "subject_types_supported": ["public"], "id_token_signing_alg_values_supported": ["RS256", "EdDSA", "none"],
     }))
@@ -297,12 +297,12 @@ async fn userinfo(State(provider): Provider, headers: HeaderMap) -> Response {
 /// An API server at which the group `team` and one ServiceAccount may read requests, and the group `leads` may do everything.
 #[derive(Default)]
 pub struct ApiServer {
-    away: AtomicBool,
+    unavailable: AtomicBool,
 }
 
 impl ApiServer {
-    pub fn goes_away(&self) {
-        self.away.store(true, Ordering::Relaxed);
+    pub fn set_unavailable(&self) {
+        self.unavailable.store(true, Ordering::Relaxed);
     }
 
     pub fn client(self: &Arc<Self>) -> kube::Client {
@@ -313,32 +313,32 @@ impl ApiServer {
                 let (parts, body) = request.into_parts();
                 let body = to_bytes(Body::new(body), 1 << 20).await.unwrap();
                 let body = serde_json::from_slice(&body).unwrap();
-                Ok::<_, std::convert::Infallible>(server.answer(parts.uri.path(), body))
+                Ok::<_, std::convert::Infallible>(server.respond(parts.uri.path(), body))
             }
         });
         kube::Client::new(service, "records")
     }
 
-    fn answer(&self, path: &str, mut body: Value) -> Response {
-        if self.away.load(Ordering::Relaxed) {
+    fn respond(&self, path: &str, mut body: Value) -> Response {
+        if self.unavailable.load(Ordering::Relaxed) {
             return StatusCode::SERVICE_UNAVAILABLE.into_response();
         }
         let spec = body["spec"].clone();
         let clerk = "system:serviceaccount:records:clerk";
         body["status"] = if path.ends_with("/tokenreviews") {
-            let known = spec["token"] == "clerk-token";
-            json!({"authenticated": known, "audiences": ["domicile"], "user": {"username": clerk}})
+            let authenticated = spec["token"] == "clerk-token";
+            json!({"authenticated": authenticated, "audiences": ["domicile"], "user": {"username": clerk}})
         } else {
-            let of = &spec["resourceAttributes"];
+            let attributes = &spec["resourceAttributes"];
             assert_eq!(
-                (&of["namespace"], &of["name"]),
+                (&attributes["namespace"], &attributes["name"]),
                 (&json!("records"), &json!("consumers"))
             );
             let groups = spec["groups"].as_array();
-            let team = groups.is_some_and(|all| all.contains(&json!("desk:team")));
-            let sees = of["verb"] == "list" || of["verb"] == "get";
-            let lead = groups.is_some_and(|all| all.contains(&json!("desk:leads")));
-            json!({"allowed": lead || (sees && (team || spec["user"] == clerk))})
+            let in_team = groups.is_some_and(|names| names.contains(&json!("desk:team")));
+            let is_read = attributes["verb"] == "list" || attributes["verb"] == "get";
+            let is_lead = groups.is_some_and(|names| names.contains(&json!("desk:leads")));
+            json!({"allowed": is_lead || (is_read && (in_team || spec["user"] == clerk))})
         };
         (StatusCode::CREATED, Json(body)).into_response()
     }

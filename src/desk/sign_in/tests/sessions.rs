@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn a_removed_user_loses_all_access_after_an_hour() {
+async fn removed_user_loses_access_after_one_hour() {
     for refresh_tokens in [false, true] {
         let fixture = Fixture::new().await;
         fixture
@@ -21,7 +21,7 @@ async fn a_removed_user_loses_all_access_after_an_hour() {
 }
 
 #[tokio::test]
-async fn a_page_load_renews_the_session_before_it_expires() {
+async fn page_load_renews_session_before_expiry() {
     let fixture = Fixture::new().await;
     fixture.assert_admitted().await;
     fixture.advance(30).await;
@@ -39,7 +39,7 @@ async fn a_page_load_renews_the_session_before_it_expires() {
 }
 
 #[tokio::test]
-async fn a_refresh_token_renews_the_session_and_its_groups_without_a_redirect() {
+async fn refresh_token_renews_session_and_groups_without_redirect() {
     for minimal in [false, true] {
         let fixture = Fixture::new().await;
         fixture
@@ -58,7 +58,7 @@ async fn a_refresh_token_renews_the_session_and_its_groups_without_a_redirect() 
             fixture.send("GET", "cors", "/")
         );
         for response in [form, poll] {
-            assert_eq!(text(response).await, "/ desk:ada@example.com desk:leads");
+            assert_eq!(body_text(response).await, "/ desk:ada@example.com desk:leads");
         }
         assert_eq!(fixture.provider.change(|p| p.refreshes), 2);
         assert_eq!(fixture.authorizations().len(), 1);
@@ -70,7 +70,7 @@ async fn a_refresh_token_renews_the_session_and_its_groups_without_a_redirect() 
 }
 
 #[tokio::test]
-async fn a_refreshed_session_ends_ten_hours_after_sign_in() {
+async fn refreshed_session_ends_ten_hours_after_sign_in() {
     for down in [false, true] {
         let fixture = Fixture::new().await;
         fixture.provider.change(|p| p.issues_refresh_tokens = true);
@@ -93,7 +93,7 @@ async fn a_refreshed_session_ends_ten_hours_after_sign_in() {
 }
 
 #[tokio::test]
-async fn a_provider_outage_extends_a_session_to_ten_hours_at_most() {
+async fn provider_outage_extends_session_to_at_most_ten_hours() {
     for (down, refresh_tokens) in [(true, false), (false, false), (false, true)] {
         let fixture = Fixture::new().await;
         fixture
@@ -115,7 +115,7 @@ async fn a_provider_outage_extends_a_session_to_ten_hours_at_most() {
 }
 
 #[tokio::test]
-async fn an_error_in_the_callback_url_does_not_extend_a_session() {
+async fn error_in_callback_url_does_not_extend_session() {
     let fixture = Fixture::new().await;
     fixture.assert_admitted().await;
     fixture
@@ -123,19 +123,19 @@ async fn an_error_in_the_callback_url_does_not_extend_a_session() {
         .change(|p| p.authorization_error = Some("temporarily_unavailable"));
     fixture.advance(51).await;
     fixture.assert_admitted().await;
-    let postponement = fixture.cookies.lock().unwrap()[POSTPONED.name].clone();
+    let postponement = fixture.cookies.lock().unwrap()[POSTPONED_COOKIE.name].clone();
     fixture.advance(9).await;
     fixture
         .cookies
         .lock()
         .unwrap()
-        .insert(POSTPONED.name.to_owned(), postponement);
+        .insert(POSTPONED_COOKIE.name.to_owned(), postponement);
     assert_eq!(fixture.post_and_poll().await, [401, 401]);
     assert_eq!(fixture.open("/").await.0, 503);
 }
 
 #[tokio::test]
-async fn a_code_that_causes_a_server_error_does_not_extend_a_session() {
+async fn code_that_causes_server_error_does_not_extend_session() {
     let fixture = Fixture::new().await;
     fixture.assert_admitted().await;
     fixture.provider.change(|p| p.user = None);
@@ -151,7 +151,7 @@ async fn a_code_that_causes_a_server_error_does_not_extend_a_session() {
 }
 
 #[tokio::test]
-async fn a_deleted_realm_does_not_extend_a_session() {
+async fn deleted_realm_does_not_extend_session() {
     let fixture = Fixture::new().await;
     fixture.assert_admitted().await;
     fixture
@@ -163,23 +163,23 @@ async fn a_deleted_realm_does_not_extend_a_session() {
 }
 
 #[tokio::test]
-async fn a_session_of_the_previous_release_stays_valid() {
+async fn session_of_previous_release_stays_valid() {
     let fixture = Fixture::new().await;
     let session = json!({"person": {"user": "ben@example.com", "groups": ["team"]}, "next": Timestamp::now().as_second() + 1800});
     let header = fixture
-        .desk
+        .auth
         .oidc
         .as_ref()
         .unwrap()
         .cookies
-        .make(SESSION, &session)
+        .issue(SESSION_COOKIE, &session)
         .unwrap();
     let value = header.to_str().unwrap().split(['=', ';']).nth(1).unwrap();
     fixture
         .cookies
         .lock()
         .unwrap()
-        .insert(SESSION.name.to_owned(), value.to_owned());
+        .insert(SESSION_COOKIE.name.to_owned(), value.to_owned());
     assert_eq!(
         fixture.open("/").await.1,
         "/ desk:ben@example.com desk:team"

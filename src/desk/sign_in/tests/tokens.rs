@@ -16,7 +16,7 @@ fn alter_claims(token: &str) -> String {
 }
 
 #[tokio::test]
-async fn an_rs256_signature_is_verified() {
+async fn verifies_rs256_signature() {
     let fixture = Fixture::new().await;
     let key = rcgen::KeyPair::from_pkcs8_pem_and_sign_algo(RSA_TEST_KEY, &rcgen::PKCS_RSA_SHA256);
     fixture.provider.change(|p| p.key = Some(key.unwrap()));
@@ -33,7 +33,7 @@ async fn an_rs256_signature_is_verified() {
 }
 
 #[tokio::test]
-async fn an_id_token_needs_a_valid_signature() {
+async fn rejects_id_token_without_valid_signature() {
     let unsigned: fn(&str) -> String = |token| {
         let header = URL_SAFE_NO_PAD.encode(r#"{"alg":"none"}"#);
         format!("{header}.{}.", token.split('.').nth(1).unwrap())
@@ -56,7 +56,7 @@ async fn an_id_token_needs_a_valid_signature() {
 }
 
 #[tokio::test]
-async fn an_id_token_must_be_current_and_for_this_client_and_sign_in() {
+async fn validates_id_token_expiry_issuer_audience_and_nonce() {
     let fixture = Fixture::new().await;
     let now = Timestamp::now().as_second();
     for (overrides, valid) in [
@@ -105,7 +105,7 @@ async fn user_info_supplies_missing_claims_of_the_same_subject() {
 }
 
 #[tokio::test]
-async fn a_provider_without_email_verified_is_rejected_with_the_remedies() {
+async fn missing_email_verified_claim_is_rejected_with_remedies() {
     let strict = Fixture::new().await;
     strict.set_claim("email_verified", Value::Null);
     let (status, page) = strict.open("/").await;
@@ -118,7 +118,7 @@ async fn a_provider_without_email_verified_is_rejected_with_the_remedies() {
         assert!(page.contains(remedy), "{page}");
     }
     let waived =
-        Fixture::with(|spec| spec["signIn"]["emailVerification"] = json!("Optional")).await;
+        Fixture::with_spec(|spec| spec["signIn"]["emailVerification"] = json!("Optional")).await;
     waived.set_claim("email_verified", Value::Null);
     waived.assert_admitted().await;
 }

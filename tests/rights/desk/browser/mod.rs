@@ -24,7 +24,7 @@ use crate::bounded;
 use crate::ledger::desk::Desk as Ledger;
 use crate::log::logged;
 use crate::servers::until;
-use domicile::desk::visitor::Visitor;
+use domicile::desk::visitor::User;
 
 /// The source of axe-core, if `DOMICILE_AXE` is set.
 static AXE: OnceLock<String> = OnceLock::new();
@@ -52,7 +52,7 @@ impl Office {
         Self::of(visitor(true, true)).await
     }
 
-    async fn of(visitor: Visitor) -> Self {
+    async fn of(visitor: User) -> Self {
         let systems = systems();
         let (browser, ledger) = tokio::join!(Browser::open(), Ledger::with(&systems));
         let day = Day::new(&ledger).await;

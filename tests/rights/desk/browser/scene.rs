@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use domicile::desk::front::{Names, guarded};
+use domicile::desk::front::{AllowedHosts, with_security_layer};
 use domicile::desk::pages;
 use domicile::desk::state::Desk;
 use domicile::ledger::model::{Submission, Identifiers, PrivacyRequestKind, SubjectMessage, FinalOutcome};
@@ -42,16 +42,16 @@ impl Site {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let host = listener.local_addr().unwrap().to_string();
         let address = format!("http://{host}");
-        let names = Names {
-            is_at: Arc::new(move |at| at == host),
+        let names = AllowedHosts {
+            is_allowed: Arc::new(move |at| at == host),
             origin: Some(address.clone()),
         };
-        let app = guarded(pages::router(desk.clone()), names, Arc::default());
+        let app = with_security_layer(pages::router(desk.clone()), names, Arc::default());
         Self {
             address,
             tasks: [
                 tokio::spawn(async move { axum::serve(listener, app).await.unwrap() }),
-                tokio::spawn(async move { desk.follow().await }),
+                tokio::spawn(async move { desk.run_background_tasks().await }),
             ],
         }
     }

@@ -265,7 +265,7 @@ async fn desk_screenshots() {
         let (browser, fixture) = tokio::join!(Browser::open(), Fixture::new());
         let request_pages = fixture.fill().await;
         let mut user = lead("officer");
-        user.may.audit = true;
+        user.permissions.audit = true;
         let desk = named_desk(&fixture.ledger, WORKFLOW, &systems(), &LAWS, user);
         let site = Site::open(desk).await;
         let directory = std::env::var_os("DOMICILE_SCREENSHOTS").map(PathBuf::from);

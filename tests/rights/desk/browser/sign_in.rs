@@ -7,7 +7,7 @@ mod oidc;
 
 use std::sync::Arc;
 
-use domicile::desk::front::{Names, guarded};
+use domicile::desk::front::{AllowedHosts, with_security_layer};
 use domicile::desk::pages;
 use domicile::desk::sign_in::{SignIn, SignInConfig};
 use domicile::ledger::model::{Submission, RequestState};
@@ -38,16 +38,16 @@ async fn forms_survive_re_authentication() {
             client: Arc::new(ApiServer::default()).client(),
             subject: ReviewScope { namespace: "records".into(), workflow: "consumers".into(), audiences: vec!["domicile".into()] },
             desk: serde_json::from_value(json!({"url": origin, "signIn": provider.settings()})).unwrap(),
-            secrets: dir.path().join("desk"),
-            cookie_keys: ledger.keys.path().to_owned(),
+            secrets_dir: dir.path().join("desk"),
+            cookie_keys_dir: ledger.keys.path().to_owned(),
         });
         let sign_in = Arc::new(sign_in.unwrap());
         let desk = Arc::new(with_authenticator(&ledger, &[&ledger.bed.address], sign_in.clone()));
-        let names = Names { is_at: Arc::new(move |at| at == host), origin: Some(origin.clone()) };
-        let app = guarded(sign_in.attach(pages::router(desk.clone())), names, Arc::default());
+        let names = AllowedHosts { is_allowed: Arc::new(move |at| at == host), origin: Some(origin.clone()) };
+        let app = with_security_layer(sign_in.attach(pages::router(desk.clone())), names, Arc::default());
         let mut tasks = JoinSet::new();
         tasks.spawn(async move { axum::serve(listener, app).await.unwrap() });
-        tasks.spawn(async move { desk.follow().await });
+        tasks.spawn(async move { desk.run_background_tasks().await });
 
         let session = async || {
             let cookies = browser.devtools("Network.getCookies", json!({"urls": [origin]})).await;
