@@ -27,10 +27,10 @@ use domicile_api::names::rights::FRONT_DESK;
 use domicile_api::rights_workflow::RightsWorkflow;
 use domicile_rights::gateway::validate::MAX_RECEIPT_AGE;
 use domicile_rules::deadlines::PrivacyRequestKind;
-use domicile_table::grid::BYTES_MAX;
-use domicile_table::open::too_large;
-use domicile_table::settings::{self, DateOrder, Digits, Facts, RowAction, Settings};
-use domicile_table::{NoTable, results, understand};
+use domicile_table::grid::MAX_FILE_BYTES;
+use domicile_table::open::file_too_large;
+use domicile_table::settings::{self, DateOrder, DigitCount, WorkflowContext, RowAction, ImportSettings};
+use domicile_table::{SpreadsheetError, results, parse_spreadsheet};
 
 /// Exit status if some rows were not submitted.
 const SOME_LEFT: u8 = 3;
@@ -58,7 +58,7 @@ pub struct FileArgs {
     pub channel: String,
     /// Request type for all rows: deletion, access, correction or opt-out. To map a value in the spreadsheet to a type instead, use
     /// VALUE=TYPE, for example "Suppression=deletion".
-    #[arg(long, value_name = "[WORD=]KIND", value_parser = settings::kind, help_heading = TABLE)]
+    #[arg(long, value_name = "[WORD=]KIND", value_parser = settings::parse_kind_setting, help_heading = TABLE)]
     pub kind: Vec<(Option<String>, PrivacyRequestKind)>,
     /// Privacy law for all rows, such as us-ca-ccpa. Defaults to the law in each row. Rows without one get all of the workflow's laws.
     #[arg(long, value_name = "LAW", value_delimiter = ',', help_heading = TABLE)]
@@ -68,17 +68,17 @@ pub struct FileArgs {
     pub received: Option<Date>,
     /// Map a column, by name or letter, to a field: "E-Mail=email", "C=received", "D=kind", "E=law", "F=message" or "G=status". "H="
     /// ignores the column.
-    #[arg(long, value_name = "COLUMN=FIELD", value_parser = settings::pair, help_heading = TABLE)]
+    #[arg(long, value_name = "COLUMN=FIELD", value_parser = settings::parse_column_mapping, help_heading = TABLE)]
     pub column: Vec<(String, String)>,
     /// How to read ambiguous dates such as 03/04/2026: day-first or month-first.
-    #[arg(long, value_name = "ORDER", value_parser = settings::date_order, help_heading = TABLE)]
+    #[arg(long, value_name = "ORDER", value_parser = settings::parse_date_order, help_heading = TABLE)]
     pub dates: Option<DateOrder>,
     /// Pad an identifier to N digits, to restore leading zeros that the spreadsheet removed: "customerId=8". Use "customerId=any" if no
     /// zeros were removed.
-    #[arg(long, value_name = "IDENTIFIER=N", value_parser = settings::digits, help_heading = TABLE)]
-    pub digits: Vec<(String, Digits)>,
+    #[arg(long, value_name = "IDENTIFIER=N", value_parser = settings::parse_digit_count, help_heading = TABLE)]
+    pub digits: Vec<(String, DigitCount)>,
     /// What to do with rows that are hidden by a filter: `file` submits them, and `leave-out` skips them.
-    #[arg(long, value_name = "ACTION", value_parser = settings::row_action, help_heading = TABLE)]
+    #[arg(long, value_name = "ACTION", value_parser = settings::parse_row_action, help_heading = TABLE)]
     pub hidden_rows: Option<RowAction>,
     /// What to do with a group of rows: GROUP=file submits them, and GROUP=leave-out skips them. GROUP is "D:Rejected" for rows with
     /// the status Rejected in column D, "struck" for struck-through rows, or "below:4" for rows below the heading in row 4. "D:*" and
@@ -102,25 +102,25 @@ pub struct FileArgs {
 const TABLE: &str = "Spreadsheet options";
 
 impl FileArgs {
-    fn settings(&self) -> Settings {
+    fn settings(&self) -> ImportSettings {
         let whole = self.kind.iter().find(|(word, _)| word.is_none());
         let words = self
             .kind
             .iter()
             .filter_map(|(word, kind)| Some((word.clone()?, *kind)));
-        Settings {
+        ImportSettings {
             sheet: self.sheet.clone(),
             encoding: self.encoding.clone(),
             separator: self.separator,
             header: self.header,
             columns: self.column.clone(),
             kind: whole.map(|(_, kind)| *kind),
-            kinds: words.collect(),
+            kind_labels: words.collect(),
             laws: self.regime.clone(),
-            dates: self.dates,
+            date_order: self.dates,
             received: self.received,
-            hidden: self.hidden_rows,
-            rows: self.rows.clone(),
+            hidden_rows: self.hidden_rows,
+            row_groups: self.rows.clone(),
             digits: self.digits.clone(),
         }
     }
@@ -129,17 +129,17 @@ impl FileArgs {
 /// Returns the workflow's identifiers, laws and target requirements, which the spreadsheet parser
 /// validates rows against.
 #[must_use]
-pub fn facts(workflow: &RightsWorkflow, now: Timestamp) -> Facts {
+pub fn facts(workflow: &RightsWorkflow, now: Timestamp) -> WorkflowContext {
     let targets = &workflow.spec.targets;
     let needs = targets.iter().filter_map(|target| {
         let system = target.system::<()>(None, targets)?;
         Some((target.name.clone(), system.requirements()))
     });
-    Facts {
+    WorkflowContext {
         identifiers: workflow.spec.identifiers.clone(),
         regimes: workflow.spec.regimes.clone(),
-        needs: needs.collect(),
-        days_ago_max: i64::try_from(MAX_RECEIPT_AGE.as_secs() / 86_400).unwrap_or_default(),
+        requirements: needs.collect(),
+        max_age_days: i64::try_from(MAX_RECEIPT_AGE.as_secs() / 86_400).unwrap_or_default(),
         now,
     }
 }
@@ -157,7 +157,7 @@ pub async fn run(
     let bytes = read(table)?;
     let workflow = requests::get(&client, namespace, &args.workflow).await?;
     let facts = facts(&workflow, Timestamp::now());
-    let understood = understand(&bytes, &args.settings(), &facts).map_err(|NoTable(doubt)| {
+    let understood = parse_spreadsheet(&bytes, &args.settings(), &facts).map_err(|SpreadsheetError(doubt)| {
         anyhow::anyhow!("{}: {}", table.display(), preview::doubt(&doubt))
     })?;
     drop(bytes);
@@ -166,14 +166,14 @@ pub async fn run(
     let name = table.display().to_string();
     let requests = understood.requests();
     let as_json = args.output.format == OutputFormat::Json;
-    let will_submit = args.yes && understood.doubts.is_empty() && !requests.is_empty();
+    let will_submit = args.yes && understood.ambiguities.is_empty() && !requests.is_empty();
     if !as_json {
         say(&preview::render(&name, &understood, with_samples))?;
     } else if !will_submit {
         // JSON output is one document, so a run that submits prints the preview together with the result.
         say(&json_text(&json::document(&name, &understood, None)))?;
     }
-    if !understood.doubts.is_empty() {
+    if !understood.ambiguities.is_empty() {
         bail!(
             "no requests were submitted; resolve the ambiguities that the preview lists, then run the command again"
         );
@@ -211,9 +211,9 @@ pub async fn run(
     )
     .await;
     let unsent = "the import stopped before this row was submitted; run the command again";
-    let outcomes = results::of_all_rows(&understood, &filed.outcomes, unsent);
+    let outcomes = results::outcomes_by_row(&understood, &filed.outcomes, unsent);
     let separator = understood.separator.unwrap_or(',');
-    let text = results::write(&understood.grid, understood.header, separator, &outcomes)?;
+    let text = results::write_results(&understood.grid, understood.header, separator, &outcomes)?;
     write(&place, &text)?;
     let (said, all) = preview::ended(&understood, &filed, &place);
     if as_json {
@@ -241,15 +241,15 @@ fn read(table: &Path) -> anyhow::Result<Vec<u8>> {
     let file = std::fs::File::open(table).with_context(context)?;
     let size = file.metadata().with_context(context)?.len();
     ensure!(
-        size <= BYTES_MAX as u64,
+        size <= MAX_FILE_BYTES as u64,
         "{}: {}",
         table.display(),
-        too_large(Some(size))
+        file_too_large(Some(size))
     );
     let mut bytes = Vec::new();
     // Read one byte past the limit, so that an oversized file is rejected and not silently
     // truncated.
-    let most = BYTES_MAX as u64 + 1;
+    let most = MAX_FILE_BYTES as u64 + 1;
     file.take(most)
         .read_to_end(&mut bytes)
         .with_context(context)?;
@@ -279,7 +279,7 @@ fn results_file(table: &Path, wanted: Option<&Path>) -> anyhow::Result<PathBuf> 
     if let Ok(text) = std::fs::read(&place) {
         let is_earlier = String::from_utf8_lossy(&text)
             .lines()
-            .any(results::is_header);
+            .any(results::is_results_header);
         ensure!(
             is_earlier,
             "{} already exists and is not the results file of an earlier run; specify a different path with --results",

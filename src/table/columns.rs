@@ -1,22 +1,22 @@
 //! Assigns a role to each column, based on the user's settings and the column's name.
 
-use crate::NoTable;
-use crate::grid::{Grid, Row, column_of, letters};
+use crate::SpreadsheetError;
+use crate::grid::{Grid, Row, parse_column_letters, column_letters};
 use crate::selection::find_stop_phrase;
-use crate::settings::{Doubt, Facts, Settings};
+use crate::settings::{Ambiguity, WorkflowContext, ImportSettings};
 use crate::suggestions::{column_choices, identifier_columns, list_candidates};
-use crate::words::{Topic, is_email, plain, same_identifier, topic};
+use crate::words::{ColumnTopic, is_email_identifier, normalize, is_same_identifier, column_topic};
 
 /// Longer text is not considered a column name.
-const NAME_MAX: usize = 80;
+const MAX_NAME_BYTES: usize = 80;
 
 /// The part of a request that a column holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Meaning {
+pub enum ColumnRole {
     /// The data subject's identifier with this name.
     Identifier(String),
     /// The request type.
-    Kind,
+    RequestType,
     /// The applicable privacy laws.
     Law,
     /// The date on which the request was received.
@@ -33,10 +33,10 @@ pub enum Meaning {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Column {
     /// Zero-based position.
-    pub at: usize,
+    pub index: usize,
     /// The text of the header cell, with whitespace collapsed.
     pub name: Option<String>,
-    pub meaning: Meaning,
+    pub role: ColumnRole,
 }
 
 impl Column {
@@ -44,39 +44,39 @@ impl Column {
     #[must_use]
     pub fn title(&self) -> String {
         match &self.name {
-            Some(name) => format!("{} ({name})", letters(self.at)),
-            None => letters(self.at),
+            Some(name) => format!("{} ({name})", column_letters(self.index)),
+            None => column_letters(self.index),
         }
     }
 }
 
 /// Returns whether `text` is a recognized column name, or one that the settings map to a role.
 #[must_use]
-pub fn is_known(text: &str, settings: &Settings, facts: &Facts) -> bool {
-    text.len() <= NAME_MAX
+pub fn is_known_column_name(text: &str, settings: &ImportSettings, workflow: &WorkflowContext) -> bool {
+    text.len() <= MAX_NAME_BYTES
         // "Rejected" and "Verified" are also values, and must not make a data row the header.
-        && (topic(text).is_some_and(|topic| topic != Topic::Status)
-            || facts.identifiers.iter().any(|i| same_identifier(text, i))
+        && (column_topic(text).is_some_and(|topic| topic != ColumnTopic::Status)
+            || workflow.identifiers.iter().any(|i| is_same_identifier(text, i))
             || settings
                 .columns
                 .iter()
-                .any(|(name, _)| !plain(name).is_empty() && plain(name) == plain(text)))
+                .any(|(name, _)| !normalize(name).is_empty() && normalize(name) == normalize(text)))
 }
 
 /// Assigns a role to each column, and returns the columns with any ambiguous assignments.
 ///
 /// Fails if a setting names an unknown column or role.
-pub fn assign(
+pub fn assign_roles(
     grid: &Grid,
     header: Option<u32>,
-    settings: &Settings,
-    facts: &Facts,
-) -> Result<(Vec<Column>, Vec<Doubt>), NoTable> {
-    let names = grid.rows.iter().find(|row| Some(row.number) == header);
-    let name = |at: usize| {
+    settings: &ImportSettings,
+    workflow: &WorkflowContext,
+) -> Result<(Vec<Column>, Vec<Ambiguity>), SpreadsheetError> {
+    let header_row = grid.rows.iter().find(|row| Some(row.number) == header);
+    let name = |index: usize| {
         Some(
-            names?
-                .cell(at)?
+            header_row?
+                .cell(index)?
                 .text
                 .split_whitespace()
                 .collect::<Vec<_>>()
@@ -84,123 +84,123 @@ pub fn assign(
         )
     };
     let mut columns: Vec<Column> = (0..grid.width())
-        .map(|at| Column {
-            at,
-            name: name(at),
-            meaning: Meaning::Unused,
+        .map(|index| Column {
+            index,
+            name: name(index),
+            role: ColumnRole::Unused,
         })
         .collect();
-    let mut decided = vec![false; columns.len()];
-    for (wanted, meaning) in &settings.columns {
-        let at = named(&columns, wanted)?;
-        let meaning = meaning_of(meaning, facts)?;
-        if let (Some(column), Some(decided)) = (columns.get_mut(at), decided.get_mut(at)) {
-            (column.meaning, *decided) = (meaning, true);
+    let mut assigned_by_setting = vec![false; columns.len()];
+    for (selector, role) in &settings.columns {
+        let index = resolve_column(&columns, selector)?;
+        let role = parse_role(role, workflow)?;
+        if let (Some(column), Some(assigned_by_setting)) = (columns.get_mut(index), assigned_by_setting.get_mut(index)) {
+            (column.role, *assigned_by_setting) = (role, true);
         }
     }
-    let mut doubts = Vec::new();
-    let is_free = |column: &Column| !decided.get(column.at).copied().unwrap_or_default();
-    let free: Vec<Column> = columns
+    let mut ambiguities = Vec::new();
+    let is_unassigned = |column: &Column| !assigned_by_setting.get(column.index).copied().unwrap_or_default();
+    let unassigned: Vec<Column> = columns
         .iter()
-        .filter(|c| is_free(c) && c.name.is_some())
+        .filter(|c| is_unassigned(c) && c.name.is_some())
         .cloned()
         .collect();
-    let mut taken = Vec::new();
-    let is_filled = |at: &usize| {
-        let mut below = grid.rows.iter().filter(|row| Some(row.number) > header);
-        below.any(|row| row.cell(*at).is_some())
+    let mut assigned_indexes = Vec::new();
+    let has_data = |index: &usize| {
+        let mut data_rows = grid.rows.iter().filter(|row| Some(row.number) > header);
+        data_rows.any(|row| row.cell(*index).is_some())
     };
-    for (meaning, mut found) in candidates(&free, &columns, settings, facts) {
+    for (role, mut indexes) in role_candidates(&unassigned, &columns, settings, workflow) {
         // Prefer a column with data to an empty column that matches the same role.
-        if found.iter().any(is_filled) {
-            found.retain(is_filled);
+        if indexes.iter().any(has_data) {
+            indexes.retain(has_data);
         }
-        match found.as_slice() {
+        match indexes.as_slice() {
             [] => {}
-            [one] if !taken.contains(one) => {
-                taken.push(*one);
-                if let Some(column) = columns.get_mut(*one) {
-                    column.meaning = meaning;
+            [only_index] if !assigned_indexes.contains(only_index) => {
+                assigned_indexes.push(*only_index);
+                if let Some(column) = columns.get_mut(*only_index) {
+                    column.role = role;
                 }
             }
-            several => doubts.push(unclear(&columns, several, &meaning)),
+            conflicting => ambiguities.push(ambiguous_role(&columns, conflicting, &role)),
         }
     }
     // A tracker may have several status columns. Under a name such as "Date withdrawn", any value marks its row.
     for column in columns
         .iter_mut()
-        .filter(|c| is_free(c) && c.meaning == Meaning::Unused)
+        .filter(|c| is_unassigned(c) && c.role == ColumnRole::Unused)
     {
         let name = column.name.as_deref().unwrap_or_default();
-        if topic(name) == Some(Topic::Status) || find_stop_phrase(name).is_some() {
-            column.meaning = Meaning::Status;
+        if column_topic(name) == Some(ColumnTopic::Status) || find_stop_phrase(name).is_some() {
+            column.role = ColumnRole::Status;
         }
     }
-    let is_identifier = |column: &Column| matches!(column.meaning, Meaning::Identifier(_));
-    if doubts.is_empty() && !columns.iter().any(is_identifier) {
+    let is_identifier = |column: &Column| matches!(column.role, ColumnRole::Identifier(_));
+    if ambiguities.is_empty() && !columns.iter().any(is_identifier) {
         let rows = grid.rows.iter().filter(|row| Some(row.number) > header);
-        doubts.push(missing_identifier(
+        ambiguities.push(missing_identifier(
             &rows.collect::<Vec<_>>(),
             &columns,
-            facts,
+            workflow,
         ));
     }
-    Ok((columns, doubts))
+    Ok((columns, ambiguities))
 }
 
 /// Returns the indexes of the candidate columns for each role that the settings do not assign.
-fn candidates(
-    free: &[Column],
+fn role_candidates(
+    unassigned: &[Column],
     columns: &[Column],
-    settings: &Settings,
-    facts: &Facts,
-) -> Vec<(Meaning, Vec<usize>)> {
-    let is_decided = |meaning: &Meaning| columns.iter().any(|c| c.meaning == *meaning);
-    let those = |fits: &dyn Fn(&str) -> bool| -> Vec<usize> {
-        let fitting = free.iter().filter(|c| c.name.as_deref().is_some_and(fits));
-        fitting.map(|c| c.at).collect()
+    settings: &ImportSettings,
+    workflow: &WorkflowContext,
+) -> Vec<(ColumnRole, Vec<usize>)> {
+    let is_assigned = |role: &ColumnRole| columns.iter().any(|c| c.role == *role);
+    let indexes_where = |matches_name: &dyn Fn(&str) -> bool| -> Vec<usize> {
+        let matching = unassigned.iter().filter(|c| c.name.as_deref().is_some_and(matches_name));
+        matching.map(|c| c.index).collect()
     };
-    let mut all = Vec::new();
-    for identifier in &facts.identifiers {
-        let exactly = those(&|name| plain(name) == plain(identifier));
-        let alike = || those(&|name| same_identifier(name, identifier));
+    let mut candidates = Vec::new();
+    for identifier in &workflow.identifiers {
+        let exact_matches = indexes_where(&|name| normalize(name) == normalize(identifier));
+        let synonym_matches = || indexes_where(&|name| is_same_identifier(name, identifier));
         // Next to "Consumer email", a column "Email" may hold the address of an agent.
-        let found = if exactly.is_empty() || is_email(identifier) {
-            alike()
+        let indexes = if exact_matches.is_empty() || is_email_identifier(identifier) {
+            synonym_matches()
         } else {
-            exactly
+            exact_matches
         };
-        all.push((Meaning::Identifier(identifier.clone()), found));
+        candidates.push((ColumnRole::Identifier(identifier.clone()), indexes));
     }
-    let about = |wanted: Topic| {
-        let is_identifier = |name: &str| facts.identifiers.iter().any(|i| same_identifier(name, i));
-        those(&|name| topic(name) == Some(wanted) && !is_identifier(name))
+    let indexes_for_topic = |expected_topic: ColumnTopic| {
+        let is_identifier = |name: &str| workflow.identifiers.iter().any(|i| is_same_identifier(name, i));
+        indexes_where(&|name| column_topic(name) == Some(expected_topic) && !is_identifier(name))
     };
     if settings.kind.is_none() {
-        all.push((Meaning::Kind, about(Topic::Kind)));
+        candidates.push((ColumnRole::RequestType, indexes_for_topic(ColumnTopic::RequestType)));
     }
     if settings.laws.is_empty() {
-        all.push((Meaning::Law, about(Topic::Law)));
+        candidates.push((ColumnRole::Law, indexes_for_topic(ColumnTopic::Law)));
     }
-    let received = about(Topic::Received);
+    let received = indexes_for_topic(ColumnTopic::Received);
     let received = if received.is_empty() {
-        about(Topic::Date)
+        indexes_for_topic(ColumnTopic::Date)
     } else {
         received
     };
-    all.push((Meaning::Received, received));
-    all.push((Meaning::Message, about(Topic::Message)));
-    all.retain(|(meaning, _)| !is_decided(meaning));
-    all
+    candidates.push((ColumnRole::Received, received));
+    candidates.push((ColumnRole::Message, indexes_for_topic(ColumnTopic::Message)));
+    candidates.retain(|(role, _)| !is_assigned(role));
+    candidates
 }
 
-impl Meaning {
+impl ColumnRole {
     /// Returns the keyword by which the `column` setting assigns this role.
     #[must_use]
     pub fn keyword(&self) -> &str {
         match self {
             Self::Identifier(name) => name,
-            Self::Kind => "kind",
+            Self::RequestType => "kind",
             Self::Law => "law",
             Self::Received => "received",
             Self::Message => "message",
@@ -210,87 +210,87 @@ impl Meaning {
     }
 }
 
-fn unclear(columns: &[Column], several: &[usize], meaning: &Meaning) -> Doubt {
-    let those = columns.iter().filter(|c| several.contains(&c.at));
-    let titles: Vec<String> = those.map(Column::title).collect();
-    let word = meaning.keyword();
-    let what = match titles.as_slice() {
-        [one] => {
-            format!("the meaning of column {one} is ambiguous. Should it be used as \"{word}\"?")
+fn ambiguous_role(columns: &[Column], indexes: &[usize], role: &ColumnRole) -> Ambiguity {
+    let matching = columns.iter().filter(|c| indexes.contains(&c.index));
+    let titles: Vec<String> = matching.map(Column::title).collect();
+    let keyword = role.keyword();
+    let message = match titles.as_slice() {
+        [title] => {
+            format!("the meaning of column {title} is ambiguous. Should it be used as \"{keyword}\"?")
         }
-        all => format!(
-            "columns {} could each be used as \"{word}\". Which one should be used?",
-            all.join(", ")
+        all_titles => format!(
+            "columns {} could each be used as \"{keyword}\". Which one should be used?",
+            all_titles.join(", ")
         ),
     };
-    let choices = several.iter().map(|at| format!("{}={word}", letters(*at)));
-    Doubt::new(what, "column", choices)
+    let choices = indexes.iter().map(|index| format!("{}={keyword}", column_letters(*index)));
+    Ambiguity::new(message, "column", choices)
 }
 
 /// Builds the ambiguity that is reported when no column holds an identifier.
-fn missing_identifier(rows: &[&Row], columns: &[Column], facts: &Facts) -> Doubt {
-    let (mut candidates, mut settled_by) = (Vec::new(), Vec::new());
-    for identifier in &facts.identifiers {
-        let found = identifier_columns(rows, columns, identifier);
-        settled_by.extend(column_choices(&found, identifier));
-        candidates.extend(found);
+fn missing_identifier(rows: &[&Row], columns: &[Column], workflow: &WorkflowContext) -> Ambiguity {
+    let (mut candidates, mut choices) = (Vec::new(), Vec::new());
+    for identifier in &workflow.identifiers {
+        let suggested = identifier_columns(rows, columns, identifier);
+        choices.extend(column_choices(&suggested, identifier));
+        candidates.extend(suggested);
     }
-    candidates.sort_by_key(|column| column.at);
+    candidates.sort_by_key(|column| column.index);
     candidates.dedup();
-    let what = format!(
+    let message = format!(
         "no column is recognized as the data subject's identifier ({}){}",
-        facts.identifiers.join(", "),
+        workflow.identifiers.join(", "),
         list_candidates(&candidates)
     );
-    Doubt { what, settled_by }
+    Ambiguity { message, choices }
 }
 
 /// Returns the index of the column that `selector` refers to, by name or else by letters.
-fn named(columns: &[Column], wanted: &str) -> Result<usize, NoTable> {
-    let is_it = |c: &&Column| {
+fn resolve_column(columns: &[Column], selector: &str) -> Result<usize, SpreadsheetError> {
+    let has_name = |c: &&Column| {
         c.name
             .as_deref()
-            .is_some_and(|n| !plain(n).is_empty() && plain(n) == plain(wanted))
+            .is_some_and(|n| !normalize(n).is_empty() && normalize(n) == normalize(selector))
     };
-    let found: Vec<&Column> = columns.iter().filter(is_it).collect();
-    match found.as_slice() {
-        [one] => return Ok(one.at),
+    let matching: Vec<&Column> = columns.iter().filter(has_name).collect();
+    match matching.as_slice() {
+        [column] => return Ok(column.index),
         [] => {}
-        several => {
-            let places: Vec<String> = several.iter().map(|c| letters(c.at)).collect();
-            return Err(NoTable::new(format!(
-                "more than one column is named \"{wanted}\": specify the column by its letter ({})",
-                places.join(" or ")
+        duplicates => {
+            let column_labels: Vec<String> = duplicates.iter().map(|c| column_letters(c.index)).collect();
+            return Err(SpreadsheetError::new(format!(
+                "more than one column is named \"{selector}\": specify the column by its letter ({})",
+                column_labels.join(" or ")
             )));
         }
     }
-    let by_letters = column_of(wanted.trim()).filter(|at| *at < columns.len());
+    let by_letters = parse_column_letters(selector.trim()).filter(|index| *index < columns.len());
     by_letters.ok_or_else(|| {
         let titles: Vec<String> = columns.iter().take(30).map(Column::title).collect();
-        NoTable::new(format!(
-            "column \"{wanted}\" was not found; available columns: {}",
+        SpreadsheetError::new(format!(
+            "column \"{selector}\" was not found; available columns: {}",
             titles.join(", ")
         ))
     })
 }
 
-fn meaning_of(word: &str, facts: &Facts) -> Result<Meaning, NoTable> {
-    let word = word.trim();
-    let mut identifiers = facts.identifiers.iter();
-    if let Some(identifier) = identifiers.find(|i| i.eq_ignore_ascii_case(word)) {
-        return Ok(Meaning::Identifier(identifier.clone()));
+fn parse_role(keyword: &str, workflow: &WorkflowContext) -> Result<ColumnRole, SpreadsheetError> {
+    let keyword = keyword.trim();
+    let mut identifiers = workflow.identifiers.iter();
+    if let Some(identifier) = identifiers.find(|i| i.eq_ignore_ascii_case(keyword)) {
+        return Ok(ColumnRole::Identifier(identifier.clone()));
     }
-    match word {
-        "" => Ok(Meaning::Unused),
-        "kind" => Ok(Meaning::Kind),
-        "law" => Ok(Meaning::Law),
-        "received" => Ok(Meaning::Received),
-        "message" => Ok(Meaning::Message),
-        "status" => Ok(Meaning::Status),
-        other => Err(NoTable::new(format!(
+    match keyword {
+        "" => Ok(ColumnRole::Unused),
+        "kind" => Ok(ColumnRole::RequestType),
+        "law" => Ok(ColumnRole::Law),
+        "received" => Ok(ColumnRole::Received),
+        "message" => Ok(ColumnRole::Message),
+        "status" => Ok(ColumnRole::Status),
+        other => Err(SpreadsheetError::new(format!(
             "cannot map a column to \"{other}\": use one of {}, kind, law, received, message or status, or an empty value to ignore the \
              column",
-            facts.identifiers.join(", ")
+            workflow.identifiers.join(", ")
         ))),
     }
 }

@@ -10,43 +10,43 @@ use jiff::{Timestamp, ToSpan as _};
 use unicode_normalization::UnicodeNormalization as _;
 
 use crate::settings::DateOrder;
-use crate::words::plain;
+use crate::words::normalize;
 
 /// The time at which a request was received, at the precision that the source provides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Received {
-    On(Date),
-    At(Timestamp),
+pub enum ReceiptTime {
+    Date(Date),
+    Timestamp(Timestamp),
 }
 
-impl fmt::Display for Received {
+impl fmt::Display for ReceiptTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::On(day) => day.fmt(f),
-            Self::At(timestamp) => timestamp.fmt(f),
+            Self::Date(day) => day.fmt(f),
+            Self::Timestamp(timestamp) => timestamp.fmt(f),
         }
     }
 }
 
 /// The result of parsing a cell as a date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Written {
+pub enum ParsedDate {
     /// The text has only one interpretation.
-    Clear(Received),
+    Unambiguous(ReceiptTime),
     /// A numeric date in which either the day or the month may come first.
-    Numbers {
+    Ambiguous {
         first: i8,
         second: i8,
         year: i16,
         /// Whether the numbers are separated by dots, which only day-first locales use.
-        dots: bool,
+        dot_separated: bool,
     },
     /// The text is not a date.
-    None,
+    Invalid,
 }
 
 /// The normalized names and abbreviations of each month, starting with January.
-const MONTHS: [&str; 12] = [
+const MONTH_NAMES: [&str; 12] = [
     "jan january januar janvier janv enero ene gennaio gen januari janeiro stycznia styczen",
     "feb february februar fevrier fevr fev febrero febbraio februari fevereiro lutego luty",
     "mar march marz mars marzo maart mrt marco marca marzec",
@@ -61,53 +61,53 @@ const MONTHS: [&str; 12] = [
     "dec december dezember dez decembre diciembre dic dicembre dezembro grudnia grudzien",
 ];
 
-fn month(word: &str) -> Option<i8> {
-    let word = plain(word);
-    let mut months = MONTHS.iter();
-    let place = months.position(|names| names.split_ascii_whitespace().any(|n| n == word))?;
-    i8::try_from(place + 1).ok()
+fn parse_month_name(word: &str) -> Option<i8> {
+    let word = normalize(word);
+    let mut months = MONTH_NAMES.iter();
+    let index = months.position(|names| names.split_ascii_whitespace().any(|n| n == word))?;
+    i8::try_from(index + 1).ok()
 }
 
 /// Parses an ISO 8601 date or timestamp, a localized date, or a spreadsheet serial date.
 #[must_use]
-pub fn read(text: &str) -> Written {
+pub fn parse_date(text: &str) -> ParsedDate {
     let text: String = text.trim().nfkc().collect();
-    if let Ok(moment) = text.parse::<Timestamp>() {
-        return Written::Clear(Received::At(moment));
+    if let Ok(timestamp) = text.parse::<Timestamp>() {
+        return ParsedDate::Unambiguous(ReceiptTime::Timestamp(timestamp));
     }
-    let (numbers, months, dots) = parts(&text);
-    let year = |n: i32| i16::try_from(if n < 100 { n + 2000 } else { n }).unwrap_or_default();
-    let small = |n: i32| i8::try_from(n).unwrap_or_default();
-    let clear = |year: i16, month: i8, day: i8| {
-        Date::new(year, month, day).map_or(Written::None, |day| Written::Clear(Received::On(day)))
+    let (numbers, months, dot_separated) = tokenize(&text);
+    let to_year = |n: i32| i16::try_from(if n < 100 { n + 2000 } else { n }).unwrap_or_default();
+    let to_i8 = |n: i32| i8::try_from(n).unwrap_or_default();
+    let unambiguous = |to_year: i16, month: i8, day: i8| {
+        Date::new(to_year, month, day).map_or(ParsedDate::Invalid, |day| ParsedDate::Unambiguous(ReceiptTime::Date(day)))
     };
     match (numbers.as_slice(), months.as_slice()) {
         // Year first, with any separator: 2026-12-31.
-        ([y, m, d], []) if *y > 999 => clear(year(*y), small(*m), small(*d)),
-        ([first, second, y], []) => Written::Numbers {
-            first: small(*first),
-            second: small(*second),
-            year: year(*y),
-            dots,
+        ([y, m, d], []) if *y > 999 => unambiguous(to_year(*y), to_i8(*m), to_i8(*d)),
+        ([first, second, y], []) => ParsedDate::Ambiguous {
+            first: to_i8(*first),
+            second: to_i8(*second),
+            year: to_year(*y),
+            dot_separated,
         },
-        ([y, d], [month]) if *y > 999 => clear(year(*y), *month, small(*d)),
-        ([d, y], [month]) => clear(year(*y), *month, small(*d)),
+        ([y, d], [month]) if *y > 999 => unambiguous(to_year(*y), *month, to_i8(*d)),
+        ([d, y], [month]) => unambiguous(to_year(*y), *month, to_i8(*d)),
         // 20261231.
-        ([all], []) if (19_000_000..30_000_000).contains(all) => {
-            clear(year(all / 10_000), small(all / 100 % 100), small(all % 100))
+        ([compact], []) if (19_000_000..30_000_000).contains(compact) => {
+            unambiguous(to_year(compact / 10_000), to_i8(compact / 100 % 100), to_i8(compact % 100))
         }
         // A spreadsheet serial date: days since 1899-12-30.
         ([days], []) if (36_526..73_051).contains(days) => {
             let day = Date::constant(1899, 12, 30).checked_add(days.days());
-            day.map_or(Written::None, |day| Written::Clear(Received::On(day)))
+            day.map_or(ParsedDate::Invalid, |day| ParsedDate::Unambiguous(ReceiptTime::Date(day)))
         }
-        _ => Written::None,
+        _ => ParsedDate::Invalid,
     }
 }
 
 /// Splits a date into its numbers and named months, ignoring the time of day. The flag is true if
 /// dots are the only separators.
-fn parts(text: &str) -> (Vec<i32>, Vec<i8>, bool) {
+fn tokenize(text: &str) -> (Vec<i32>, Vec<i8>, bool) {
     // 2026-12-31T09:30:00
     let text = match text.split_once('T') {
         Some((day, time)) if time.contains(':') && day.ends_with(|c: char| c.is_ascii_digit()) => {
@@ -120,20 +120,20 @@ fn parts(text: &str) -> (Vec<i32>, Vec<i8>, bool) {
     let (mut numbers, mut months) = (Vec::new(), Vec::new());
     let mut rest = text.as_str();
     while let Some(c) = rest.chars().next() {
-        let same = |other: char| match c {
+        let is_same_class = |other: char| match c {
             _ if c.is_ascii_digit() => other.is_ascii_digit(),
             _ if c.is_alphabetic() => other.is_alphabetic(),
             _ => false,
         };
-        let end = rest.find(|other: char| !same(other)).unwrap_or(rest.len());
-        let (part, more) = rest.split_at(end.max(c.len_utf8()));
+        let end = rest.find(|other: char| !is_same_class(other)).unwrap_or(rest.len());
+        let (part, remainder) = rest.split_at(end.max(c.len_utf8()));
         if c.is_ascii_digit() {
             // A number that overflows cannot be part of a date, so it becomes an invalid value.
             numbers.push(part.parse().unwrap_or(-1));
         } else if c.is_alphabetic() {
-            months.extend(month(part));
+            months.extend(parse_month_name(part));
         }
-        rest = more;
+        rest = remainder;
     }
     // The fraction of a serial date such as 46012.5 is the time of day.
     if let ([days, _], []) = (numbers.as_slice(), months.as_slice())
@@ -141,13 +141,13 @@ fn parts(text: &str) -> (Vec<i32>, Vec<i8>, bool) {
     {
         numbers.truncate(1);
     }
-    let dots = text.contains('.') && !text.contains(['/', '-']);
-    (numbers, months, dots)
+    let dot_separated = text.contains('.') && !text.contains(['/', '-']);
+    (numbers, months, dot_separated)
 }
 
 /// Returns the date that an ambiguous numeric date denotes in the given order, if that date exists.
 #[must_use]
-pub fn day(first: i8, second: i8, year: i16, order: DateOrder) -> Option<Date> {
+pub fn resolve_date(first: i8, second: i8, year: i16, order: DateOrder) -> Option<Date> {
     let (day, month) = match order {
         DateOrder::DayFirst => (first, second),
         DateOrder::MonthFirst => (second, first),
@@ -160,35 +160,35 @@ pub fn day(first: i8, second: i8, year: i16, order: DateOrder) -> Option<Date> {
 ///
 /// An order does not fit if it puts a date more than one day after `today`.
 #[must_use]
-pub fn order(column: &[Written], today: Date) -> Option<DateOrder> {
+pub fn infer_order(column: &[ParsedDate], today: Date) -> Option<DateOrder> {
     let latest = today.checked_add(1.day()).unwrap_or(today);
-    let (mut day_first, mut month_first, mut open) = (true, true, false);
-    for written in column {
-        let Written::Numbers {
+    let (mut day_first, mut month_first, mut order_matters) = (true, true, false);
+    for parsed in column {
+        let ParsedDate::Ambiguous {
             first,
             second,
             year,
-            dots,
-        } = *written
+            dot_separated,
+        } = *parsed
         else {
             continue;
         };
-        let fits = |order| day(first, second, year, order).is_some_and(|day| day <= latest);
-        let (one, other) = (fits(DateOrder::DayFirst), fits(DateOrder::MonthFirst));
-        if !one && !other {
+        let fits = |order| resolve_date(first, second, year, order).is_some_and(|day| day <= latest);
+        let (fits_day_first, fits_month_first) = (fits(DateOrder::DayFirst), fits(DateOrder::MonthFirst));
+        if !fits_day_first && !fits_month_first {
             continue;
         }
-        if one && other && first == second {
+        if fits_day_first && fits_month_first && first == second {
             continue;
         }
-        day_first &= one;
-        month_first &= other && !(dots && one);
-        open = true;
+        day_first &= fits_day_first;
+        month_first &= fits_month_first && !(dot_separated && fits_day_first);
+        order_matters = true;
     }
     match (day_first, month_first) {
         (true, false) => Some(DateOrder::DayFirst),
         (false, true) => Some(DateOrder::MonthFirst),
-        (true, true) if !open => Some(DateOrder::DayFirst),
+        (true, true) if !order_matters => Some(DateOrder::DayFirst),
         _ => None,
     }
 }
@@ -199,8 +199,8 @@ mod tests {
     use jiff::civil::date;
 
     #[test]
-    fn a_day_is_known_as_any_country_writes_it() {
-        let day = Written::Clear(Received::On(date(2026, 12, 3)));
+    fn parses_localized_date_formats() {
+        let day = ParsedDate::Unambiguous(ReceiptTime::Date(date(2026, 12, 3)));
         for text in [
             "2026-12-03",
             "2026/12/3",
@@ -220,48 +220,48 @@ mod tests {
             "2026-12-03T14:30:00",
             "3 grudnia 2026",
         ] {
-            assert_eq!(read(text), day, "{text}");
+            assert_eq!(parse_date(text), day, "{text}");
         }
-        let moment = "2026-12-03T14:30:00Z";
+        let timestamp = "2026-12-03T14:30:00Z";
         assert_eq!(
-            read(moment),
-            Written::Clear(Received::At(moment.parse().unwrap()))
+            parse_date(timestamp),
+            ParsedDate::Unambiguous(ReceiptTime::Timestamp(timestamp.parse().unwrap()))
         );
         for text in ["", "soon", "12", "2026-13-03", "5 days ago", "12345678901"] {
-            assert_eq!(read(text), Written::None, "{text}");
+            assert_eq!(parse_date(text), ParsedDate::Invalid, "{text}");
         }
-        let numbers = Written::Numbers {
+        let ambiguous = ParsedDate::Ambiguous {
             first: 3,
             second: 4,
             year: 2026,
-            dots: false,
+            dot_separated: false,
         };
         for text in ["03/04/2026", "3/4/26", "03-04-2026 2:30 PM"] {
-            assert_eq!(read(text), numbers, "{text}");
+            assert_eq!(parse_date(text), ambiguous, "{text}");
         }
     }
 
     #[test]
-    fn the_order_is_told_by_the_column_or_not_at_all() {
+    fn infers_date_order_only_when_column_is_unambiguous() {
         let today = date(2026, 12, 24);
-        let told = |column: &[&str]| {
-            let column: Vec<Written> = column.iter().map(|text| read(text)).collect();
-            order(&column, today)
+        let infer = |column: &[&str]| {
+            let column: Vec<ParsedDate> = column.iter().map(|text| parse_date(text)).collect();
+            infer_order(&column, today)
         };
-        assert_eq!(told(&["03/04/2026"]), None);
+        assert_eq!(infer(&["03/04/2026"]), None);
         assert_eq!(
-            told(&["03/04/2026", "13/04/2026"]),
+            infer(&["03/04/2026", "13/04/2026"]),
             Some(DateOrder::DayFirst)
         );
         assert_eq!(
-            told(&["03/04/2026", "04/13/2026"]),
+            infer(&["03/04/2026", "04/13/2026"]),
             Some(DateOrder::MonthFirst)
         );
         // Contradictory.
-        assert_eq!(told(&["13/04/2026", "04/13/2026"]), None);
+        assert_eq!(infer(&["13/04/2026", "04/13/2026"]), None);
         // Both orders yield past dates here. In the next case, month-first yields a future date.
         assert_eq!(
-            told(&[
+            infer(&[
                 "03/04/2026",
                 "05/12/2026",
                 "12/06/2026",
@@ -271,10 +271,10 @@ mod tests {
             None
         );
         assert_eq!(
-            order(&[read("05/01/2027")], date(2027, 1, 20)),
+            infer_order(&[parse_date("05/01/2027")], date(2027, 1, 20)),
             Some(DateOrder::DayFirst)
         );
-        assert_eq!(told(&["03.04.2026"]), Some(DateOrder::DayFirst));
-        assert_eq!(told(&["04/04/2026"]), Some(DateOrder::DayFirst));
+        assert_eq!(infer(&["03.04.2026"]), Some(DateOrder::DayFirst));
+        assert_eq!(infer(&["04/04/2026"]), Some(DateOrder::DayFirst));
     }
 }

@@ -3,19 +3,19 @@
 
 use std::collections::BTreeSet;
 
-use crate::{NoTable, header};
+use crate::{SpreadsheetError, header};
 
 /// The maximum file size.
-pub const BYTES_MAX: usize = 64 << 20;
+pub const MAX_FILE_BYTES: usize = 64 << 20;
 /// The maximum number of non-empty rows below the header.
-pub const ROWS_MAX: usize = 100_000;
-pub const COLUMNS_MAX: usize = 1_000;
+pub const MAX_ROWS: usize = 100_000;
+pub const MAX_COLUMNS: usize = 1_000;
 /// The maximum number of cells across all rows.
-pub const CELLS_MAX: usize = 8_000_000;
+pub const MAX_CELLS: usize = 8_000_000;
 
 /// The type of a cell's value in the source file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Form {
+pub enum CellKind {
     #[default]
     Text,
     /// A number that has all of its digits.
@@ -28,7 +28,7 @@ pub enum Form {
     /// A number whose displayed text cannot be reproduced. The text is the stored number.
     UnsupportedFormat,
     /// A date or time, as ISO 8601 text.
-    Day,
+    DateTime,
     /// A formula error, such as `#REF!`.
     Error,
     /// The continuation of a merged cell that starts in an earlier row. The text is copied from
@@ -40,29 +40,29 @@ pub enum Form {
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Cell {
     pub text: String,
-    pub form: Form,
+    pub kind: CellKind,
 }
 
 impl Cell {
     #[must_use]
-    pub fn text(text: impl Into<String>) -> Self {
+    pub fn from_text(text: impl Into<String>) -> Self {
         Self {
             text: text.into(),
-            form: Form::Text,
+            kind: CellKind::Text,
         }
     }
 
     /// Returns whether the cell contains only whitespace and invisible characters.
     #[must_use]
     pub fn is_blank(&self) -> bool {
-        self.text.chars().all(|c| c.is_whitespace() || is_unseen(c))
+        self.text.chars().all(|c| c.is_whitespace() || is_invisible(c))
     }
 }
 
 /// Returns whether `c` is a zero-width or bidirectional control character, as often found in text
 /// copied from web pages.
 #[must_use]
-pub fn is_unseen(c: char) -> bool {
+pub fn is_invisible(c: char) -> bool {
     matches!(c, '\u{ad}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}' | '\u{2066}'..='\u{2069}' | '\u{feff}')
 }
 
@@ -92,28 +92,28 @@ pub struct Grid {
     pub struck_rows: BTreeSet<u32>,
     /// Whether conditional formatting may strike through further rows.
     pub conditional_strikethrough: bool,
-    cells: usize,
+    cell_count: usize,
 }
 
 impl Grid {
     /// Appends a row unless it is blank. Fails if the row or the grid would exceed a size limit.
-    pub fn push(&mut self, number: u32, hidden: bool, mut cells: Vec<Cell>) -> Result<(), NoTable> {
+    pub fn push(&mut self, number: u32, hidden: bool, mut cells: Vec<Cell>) -> Result<(), SpreadsheetError> {
         while cells.last().is_some_and(|cell| cell.text.is_empty()) {
             cells.pop();
         }
         if cells.iter().all(Cell::is_blank) {
             return Ok(());
         }
-        self.cells += cells.len();
-        if cells.len() > COLUMNS_MAX {
-            return Err(NoTable::new(format!(
-                "row {number} has {} columns, which exceeds the limit of {COLUMNS_MAX}: delete the columns that are not needed for the \
+        self.cell_count += cells.len();
+        if cells.len() > MAX_COLUMNS {
+            return Err(SpreadsheetError::new(format!(
+                "row {number} has {} columns, which exceeds the limit of {MAX_COLUMNS}: delete the columns that are not needed for the \
                  requests",
                 cells.len()
             )));
         }
-        if self.rows.len() == ROWS_MAX + header::DEPTH || self.cells > CELLS_MAX {
-            return Err(too_long());
+        if self.rows.len() == MAX_ROWS + header::MAX_SEARCH_ROWS || self.cell_count > MAX_CELLS {
+            return Err(grid_too_large());
         }
         self.rows.push(Row {
             number,
@@ -133,28 +133,28 @@ impl Grid {
 
 /// Returns the error for a spreadsheet that exceeds the row or cell limit.
 #[must_use]
-pub fn too_long() -> NoTable {
-    NoTable::new(format!(
-        "the spreadsheet exceeds the limit of {ROWS_MAX} rows or {CELLS_MAX} cells: split it, and submit the parts one by one"
+pub fn grid_too_large() -> SpreadsheetError {
+    SpreadsheetError::new(format!(
+        "the spreadsheet exceeds the limit of {MAX_ROWS} rows or {MAX_CELLS} cells: split it, and submit the parts one by one"
     ))
 }
 
 /// Converts a zero-based column index to its letters: A, B, … Z, AA.
 #[must_use]
-pub fn letters(column: usize) -> String {
-    let mut left = column + 1;
+pub fn column_letters(column: usize) -> String {
+    let mut remaining = column + 1;
     let mut letters = Vec::new();
-    while left > 0 {
-        left -= 1;
-        letters.push(b'A' + u8::try_from(left % 26).unwrap_or_default());
-        left /= 26;
+    while remaining > 0 {
+        remaining -= 1;
+        letters.push(b'A' + u8::try_from(remaining % 26).unwrap_or_default());
+        remaining /= 26;
     }
     letters.iter().rev().map(|b| char::from(*b)).collect()
 }
 
 /// Parses up to three uppercase column letters into a zero-based index.
 #[must_use]
-pub fn column_of(letters: &str) -> Option<usize> {
+pub fn parse_column_letters(letters: &str) -> Option<usize> {
     if letters.is_empty() || letters.len() > 3 {
         return None;
     }
@@ -171,24 +171,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_have_the_letters_of_spreadsheets() {
+    fn converts_between_column_index_and_letters() {
         for (column, name) in [(0, "A"), (25, "Z"), (26, "AA"), (701, "ZZ"), (702, "AAA")] {
-            assert_eq!(letters(column), name);
-            assert_eq!(column_of(name), Some(column));
+            assert_eq!(column_letters(column), name);
+            assert_eq!(parse_column_letters(name), Some(column));
         }
-        assert_eq!(column_of("e"), None);
-        assert_eq!(column_of(""), None);
+        assert_eq!(parse_column_letters("e"), None);
+        assert_eq!(parse_column_letters(""), None);
     }
 
     #[test]
-    fn a_table_ends_where_it_is_too_long() {
+    fn enforces_row_and_column_limits() {
         let mut grid = Grid::default();
-        for number in 1..=u32::try_from(ROWS_MAX + header::DEPTH).unwrap() {
-            grid.push(number, false, vec![Cell::text("a")]).unwrap();
+        for number in 1..=u32::try_from(MAX_ROWS + header::MAX_SEARCH_ROWS).unwrap() {
+            grid.push(number, false, vec![Cell::from_text("a")]).unwrap();
         }
-        grid.push(200_000, false, vec![Cell::text(" ")]).unwrap();
-        assert!(grid.push(200_001, false, vec![Cell::text("a")]).is_err());
-        let wide = vec![Cell::text("a"); COLUMNS_MAX + 1];
+        grid.push(200_000, false, vec![Cell::from_text(" ")]).unwrap();
+        assert!(grid.push(200_001, false, vec![Cell::from_text("a")]).is_err());
+        let wide = vec![Cell::from_text("a"); MAX_COLUMNS + 1];
         assert!(Grid::default().push(1, false, wide).is_err());
     }
 }

@@ -2,23 +2,23 @@
 //!
 //! Titles, export dates and column group labels may precede the header row.
 
-use crate::NoTable;
+use crate::SpreadsheetError;
 use crate::grid::{Cell, Grid};
-use crate::settings::Settings;
+use crate::settings::ImportSettings;
 
 /// The number of non-empty rows that are searched for the header.
-pub(crate) const DEPTH: usize = 50;
+pub(crate) const MAX_SEARCH_ROWS: usize = 50;
 
 /// Returns the number of the header row, or `None` if the data starts in the first row.
 ///
 /// Fails if the grid is empty or the settings name an empty row.
-pub fn find(
+pub fn find_header_row(
     grid: &Grid,
-    settings: &Settings,
-    known: &dyn Fn(&str) -> bool,
-) -> Result<Option<u32>, NoTable> {
+    settings: &ImportSettings,
+    is_column_name: &dyn Fn(&str) -> bool,
+) -> Result<Option<u32>, SpreadsheetError> {
     let Some(first) = grid.rows.first() else {
-        return Err(NoTable::new("the spreadsheet is empty".to_owned()));
+        return Err(SpreadsheetError::new("the spreadsheet is empty".to_owned()));
     };
     match settings.header {
         Some(0) => return Ok(None),
@@ -26,23 +26,23 @@ pub fn find(
             return Ok(Some(number));
         }
         Some(number) => {
-            return Err(NoTable::new(format!(
+            return Err(SpreadsheetError::new(format!(
                 "row {number} cannot be the header row because it is empty"
             )));
         }
         None => {}
     }
     let mut best = (0, None);
-    for row in grid.rows.iter().take(DEPTH) {
-        let names = row.cells.iter().filter(|c| known(&c.text)).count();
-        if names > best.0 {
-            best = (names, Some(row.number));
+    for row in grid.rows.iter().take(MAX_SEARCH_ROWS) {
+        let name_count = row.cells.iter().filter(|c| is_column_name(&c.text)).count();
+        if name_count > best.0 {
+            best = (name_count, Some(row.number));
         }
     }
     // If no name is recognized, the first row is the header unless it contains an email address or
     // a digit.
     let is_name =
         |cell: &Cell| !cell.text.contains('@') && !cell.text.bytes().any(|b| b.is_ascii_digit());
-    let named = first.cells.iter().all(is_name).then_some(first.number);
-    Ok(best.1.or(named))
+    let fallback = first.cells.iter().all(is_name).then_some(first.number);
+    Ok(best.1.or(fallback))
 }

@@ -7,16 +7,16 @@ use std::sync::LazyLock;
 use domicile_rules::deadlines::rules::PrivacyRequestKind;
 use unicode_normalization::UnicodeNormalization as _;
 
-use crate::Understood;
-use crate::columns::Meaning;
-use crate::words::plain;
+use crate::ParsedSpreadsheet;
+use crate::columns::ColumnRole;
+use crate::words::normalize;
 
 /// Limits on the length and number of the unrecognized labels that the user is asked to map.
-const WORD_MAX: usize = 60;
-const WORDS_MAX: usize = 12;
+const MAX_UNKNOWN_LABEL_BYTES: usize = 60;
+const MAX_UNKNOWN_LABELS: usize = 12;
 /// Text with more words is a sentence, not a label. "Right to erasure (right to be forgotten)" has
 /// seven.
-const LABEL: usize = 8;
+const MAX_LABEL_WORDS: usize = 8;
 /// The maximum number of words in each request type of a list.
 const MAX_LISTED_WORDS: usize = 4;
 
@@ -57,21 +57,21 @@ const EXACT_LABELS: [(PrivacyRequestKind, &str); 2] = [
     (PrivacyRequestKind::Correction, "updatedata dataupdate updatemydata"),
 ];
 /// Negation words. They prevent a match for every request type except opt-out ("Do not sell").
-const NOT: &str = "not no don dont never nicht kein keine keinen nie ne pas non jamais nunca niet geen nao nie ej inte ikke ei не";
+const NEGATIONS: &str = "not no don dont never nicht kein keine keinen nie ne pas non jamais nunca niet geen nao nie ej inte ikke ei не";
 
 /// [`STEMS`] in normalized form, computed once because every row is compared with them.
-static PLAIN: LazyLock<Vec<(PrivacyRequestKind, Vec<String>)>> = LazyLock::new(|| {
-    let all = STEMS.iter();
-    all.map(|(kind, stems)| (*kind, stems.split_ascii_whitespace().map(plain).collect()))
+static NORMALIZED_STEMS: LazyLock<Vec<(PrivacyRequestKind, Vec<String>)>> = LazyLock::new(|| {
+    let entries = STEMS.iter();
+    entries.map(|(kind, stems)| (*kind, stems.split_ascii_whitespace().map(normalize).collect()))
         .collect()
 });
 
 /// Splits text into normalized words.
-fn words(text: &str) -> Vec<String> {
+fn normalized_words(text: &str) -> Vec<String> {
     // Compose first, because some applications store a letter and its accent as separate code
     // points.
     let text: String = text.nfkc().collect();
-    let words = text.split(|c: char| !c.is_alphanumeric()).map(plain);
+    let words = text.split(|c: char| !c.is_alphanumeric()).map(normalize);
     words.filter(|word| !word.is_empty()).collect()
 }
 
@@ -85,27 +85,27 @@ fn is_unspaced(stem: &str) -> bool {
 ///
 /// `overrides` holds the user's mappings from labels to types, which take precedence.
 #[must_use]
-pub fn kind(text: &str, own: &[(String, PrivacyRequestKind)]) -> Option<PrivacyRequestKind> {
-    let whole = plain(text);
-    if let Some((_, kind)) = own.iter().find(|(word, _)| plain(word) == whole) {
+pub fn parse_request_type(text: &str, overrides: &[(String, PrivacyRequestKind)]) -> Option<PrivacyRequestKind> {
+    let normalized = normalize(text);
+    if let Some((_, kind)) = overrides.iter().find(|(word, _)| normalize(word) == normalized) {
         return Some(*kind);
     }
-    let is_label = |labels: &str| labels.split(' ').any(|label| label == whole);
+    let is_label = |labels: &str| labels.split(' ').any(|label| label == normalized);
     if let Some((kind, _)) = EXACT_LABELS.iter().find(|(_, labels)| is_label(labels)) {
         return Some(*kind);
     }
-    let words = words(text);
-    if words.len() > LABEL {
+    let words = normalized_words(text);
+    if words.len() > MAX_LABEL_WORDS {
         return None;
     }
-    let ends: Vec<String> = (0..words.len())
+    let suffixes: Vec<String> = (0..words.len())
         .map(|n| words.get(n..).unwrap_or_default().concat())
         .collect();
-    let says = |stem: &String| {
-        ends.iter().any(|end| end.starts_with(stem)) || is_unspaced(stem) && whole.contains(stem)
+    let matches_stem = |stem: &String| {
+        suffixes.iter().any(|end| end.starts_with(stem)) || is_unspaced(stem) && normalized.contains(stem)
     };
-    let mut found = PLAIN.iter().filter(|(_, stems)| stems.iter().any(says));
-    let (Some((kind, _)), None) = (found.next(), found.next()) else {
+    let mut matching = NORMALIZED_STEMS.iter().filter(|(_, stems)| stems.iter().any(matches_stem));
+    let (Some((kind, _)), None) = (matching.next(), matching.next()) else {
         return None;
     };
     // "SAR/Deletion" names two types, although "SAR" is no stem.
@@ -119,29 +119,29 @@ pub fn kind(text: &str, own: &[(String, PrivacyRequestKind)]) -> Option<PrivacyR
 fn is_negated(words: &[String]) -> bool {
     words
         .iter()
-        .any(|word| NOT.split(' ').any(|not| not == word))
+        .any(|word| NEGATIONS.split(' ').any(|negation| negation == word))
 }
 
 /// Parses a cell that may list several request types, such as `Access; Deletion`. Returns none if
 /// the cell is not recognized.
 #[must_use]
-pub fn parse_kinds(text: &str, own: &[(String, PrivacyRequestKind)]) -> Vec<PrivacyRequestKind> {
+pub fn parse_request_types(text: &str, overrides: &[(String, PrivacyRequestKind)]) -> Vec<PrivacyRequestKind> {
     // In "Do not sell, share or delete", the negation extends past the comma.
-    let commas_separate = !is_negated(&words(text));
+    let commas_separate = !is_negated(&normalized_words(text));
     let is_separator = |c: char| ";|+\n".contains(c) || commas_separate && ",&".contains(c);
     let parts: Vec<&str> = text
         .split(is_separator)
-        .filter(|p| !plain(p).is_empty())
+        .filter(|p| !normalize(p).is_empty())
         .collect();
-    let is_overridden = own.iter().any(|(word, _)| plain(word) == plain(text));
+    let is_overridden = overrides.iter().any(|(word, _)| normalize(word) == normalize(text));
     if parts.len() > 1 && !is_overridden {
-        let listed: Vec<Option<PrivacyRequestKind>> = parts.iter().map(|part| kind(part, own)).collect();
+        let listed: Vec<Option<PrivacyRequestKind>> = parts.iter().map(|part| parse_request_type(part, overrides)).collect();
         let kinds: BTreeSet<PrivacyRequestKind> = listed.iter().flatten().copied().collect();
         // Only short labels form a list. Clauses of a sentence do not.
         if !listed.contains(&None)
             && parts
                 .iter()
-                .all(|part| words(part).len() <= MAX_LISTED_WORDS)
+                .all(|part| normalized_words(part).len() <= MAX_LISTED_WORDS)
         {
             return kinds.into_iter().collect();
         }
@@ -149,7 +149,7 @@ pub fn parse_kinds(text: &str, own: &[(String, PrivacyRequestKind)]) -> Vec<Priv
             return Vec::new();
         }
     }
-    kind(text, own).into_iter().collect()
+    parse_request_type(text, overrides).into_iter().collect()
 }
 
 /// Returns each distinct recognized label in the request type column, with the types that it maps
@@ -157,56 +157,56 @@ pub fn parse_kinds(text: &str, own: &[(String, PrivacyRequestKind)]) -> Vec<Priv
 ///
 /// The user reviews this mapping so that a misinterpreted label cannot cause an erasure.
 #[must_use]
-pub fn known(understood: &Understood, own: &[(String, PrivacyRequestKind)]) -> Vec<(String, Vec<PrivacyRequestKind>)> {
-    let mut found: Vec<(String, String, Vec<PrivacyRequestKind>)> = Vec::new();
-    for text in cells(understood) {
-        let same = plain(text);
-        if found.iter().all(|(_, known, _)| *known != same) {
-            let kinds = parse_kinds(text, own);
-            found.extend((!kinds.is_empty()).then(|| (text.to_owned(), same, kinds)));
+pub fn recognized_labels(spreadsheet: &ParsedSpreadsheet, overrides: &[(String, PrivacyRequestKind)]) -> Vec<(String, Vec<PrivacyRequestKind>)> {
+    let mut labels: Vec<(String, String, Vec<PrivacyRequestKind>)> = Vec::new();
+    for text in request_type_cells(spreadsheet) {
+        let normalized = normalize(text);
+        if labels.iter().all(|(_, existing, _)| *existing != normalized) {
+            let kinds = parse_request_types(text, overrides);
+            labels.extend((!kinds.is_empty()).then(|| (text.to_owned(), normalized, kinds)));
         }
     }
-    found
+    labels
         .into_iter()
         .map(|(text, _, kind)| (text, kind))
         .collect()
 }
 
 /// Iterates over the non-blank values in the request type column.
-fn cells(understood: &Understood) -> impl Iterator<Item = &str> {
-    let mut columns = understood.columns.iter();
-    let column = columns.find(|c| c.meaning == Meaning::Kind);
-    let grid = understood.grid.rows.iter();
-    let below = grid.filter(|row| Some(row.number) > understood.header);
-    let cells = below.filter_map(move |row| row.cell(column?.at));
+fn request_type_cells(spreadsheet: &ParsedSpreadsheet) -> impl Iterator<Item = &str> {
+    let mut columns = spreadsheet.columns.iter();
+    let column = columns.find(|c| c.role == ColumnRole::RequestType);
+    let rows = spreadsheet.grid.rows.iter();
+    let data_rows = rows.filter(|row| Some(row.number) > spreadsheet.header);
+    let cells = data_rows.filter_map(move |row| row.cell(column?.index));
     cells.map(|cell| cell.text.trim())
 }
 
 /// Returns the distinct unrecognized labels in the request type column, so that the user can map
 /// them to types.
 #[must_use]
-pub fn unknown(understood: &Understood, own: &[(String, PrivacyRequestKind)]) -> Vec<String> {
-    let mut columns = understood.columns.iter();
-    let column = columns.find(|c| c.meaning == Meaning::Kind);
+pub fn unrecognized_labels(spreadsheet: &ParsedSpreadsheet, overrides: &[(String, PrivacyRequestKind)]) -> Vec<String> {
+    let mut columns = spreadsheet.columns.iter();
+    let column = columns.find(|c| c.role == ColumnRole::RequestType);
     let header = column.and_then(|c| c.name.as_deref());
-    let header = header.map(plain).unwrap_or_default();
-    let mut found: Vec<(String, String)> = Vec::new();
-    for text in cells(understood) {
+    let header = header.map(normalize).unwrap_or_default();
+    let mut labels: Vec<(String, String)> = Vec::new();
+    for text in request_type_cells(spreadsheet) {
         // Longer text is a sentence, not a label.
-        let is_word = text.len() <= WORD_MAX && !text.contains(['\n', '\r']);
-        let same = plain(text);
-        let is_known = same.is_empty()
-            || same == header
-            || found.iter().any(|(_, known)| *known == same)
-            || !parse_kinds(text, own).is_empty();
-        if is_word && !is_known {
-            found.push((text.to_owned(), same));
+        let is_label = text.len() <= MAX_UNKNOWN_LABEL_BYTES && !text.contains(['\n', '\r']);
+        let normalized = normalize(text);
+        let is_known = normalized.is_empty()
+            || normalized == header
+            || labels.iter().any(|(_, existing)| *existing == normalized)
+            || !parse_request_types(text, overrides).is_empty();
+        if is_label && !is_known {
+            labels.push((text.to_owned(), normalized));
         }
-        if found.len() == WORDS_MAX {
+        if labels.len() == MAX_UNKNOWN_LABELS {
             break;
         }
     }
-    found.into_iter().map(|(text, _)| text).collect()
+    labels.into_iter().map(|(text, _)| text).collect()
 }
 
 #[cfg(test)]
@@ -214,7 +214,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_kind_is_known_in_any_language_but_never_guessed() {
+    fn recognizes_types_in_many_languages_without_guessing() {
         for (text, expected) in [
             ("Deletion", Some(PrivacyRequestKind::Deletion)),
             ("Löschung gem. Art. 17", Some(PrivacyRequestKind::Deletion)),
@@ -246,14 +246,14 @@ mod tests {
             ("Cancellation of the subscription", None),
             ("She wants to know whether we ever delete anything", None),
         ] {
-            assert_eq!(kind(text, &[]), expected, "{text}");
+            assert_eq!(parse_request_type(text, &[]), expected, "{text}");
         }
-        let own = [("Suppression".to_owned(), PrivacyRequestKind::Deletion)];
-        assert_eq!(kind(" suppression", &own), Some(PrivacyRequestKind::Deletion));
+        let overrides = [("Suppression".to_owned(), PrivacyRequestKind::Deletion)];
+        assert_eq!(parse_request_type(" suppression", &overrides), Some(PrivacyRequestKind::Deletion));
     }
 
     #[test]
-    fn common_labels_and_lists_of_labels_are_recognized() {
+    fn recognizes_common_labels_and_label_lists() {
         use PrivacyRequestKind::{Access, Correction, Deletion, OptOut};
         let cases: [(&str, &[PrivacyRequestKind]); 19] = [
             ("SAR", &[Access]),
@@ -277,7 +277,7 @@ mod tests {
             ("Know; Delete; Other", &[]),
         ];
         for (text, expected) in cases {
-            assert_eq!(parse_kinds(text, &[]), expected, "{text}");
+            assert_eq!(parse_request_types(text, &[]), expected, "{text}");
         }
     }
 }

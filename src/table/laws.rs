@@ -3,10 +3,10 @@
 use domicile_api::rights_workflow::Regime;
 use domicile_rules::deadlines::{RegimeRules, rules};
 
-use crate::words::plain;
+use crate::words::normalize;
 
 /// Common abbreviations, and the IDs of the regimes that each may refer to.
-const SHORT: [(&str, &[&str]); 25] = [
+const ABBREVIATIONS: [(&str, &[&str]); 25] = [
     ("gdpr", &["eu-gdpr", "uk-gdpr"]),
     ("dsgvo", &["eu-gdpr"]),
     ("rgpd", &["eu-gdpr"]),
@@ -63,48 +63,48 @@ const EEA_COUNTRIES: &str = "austria at belgium be bulgaria bg croatia hr cyprus
 /// Parses a list of laws or jurisdictions into sorted, distinct regimes.
 ///
 /// Fails if an entry matches none or several of the `configured` regimes, or is an ambiguous code.
-pub fn laws(text: &str, known: &[Regime]) -> Result<Vec<Regime>, String> {
+pub fn parse_regimes(text: &str, configured: &[Regime]) -> Result<Vec<Regime>, String> {
     let parts = text.split([',', ';', '+', '&', '/', '\n']);
-    let parts = parts.filter(|part| !plain(part).is_empty());
-    let mut all = parts
-        .map(|part| law(part, known))
+    let parts = parts.filter(|part| !normalize(part).is_empty());
+    let mut regimes = parts
+        .map(|part| parse_regime(part, configured))
         .collect::<Result<Vec<_>, _>>()?;
-    all.sort_unstable();
-    all.dedup();
-    Ok(all)
+    regimes.sort_unstable();
+    regimes.dedup();
+    Ok(regimes)
 }
 
-fn law(text: &str, known: &[Regime]) -> Result<Regime, String> {
-    let name = plain(text);
-    let known: Vec<&RegimeRules> = known.iter().map(|regime| rules(*regime)).collect();
-    let ids = |some: &[&RegimeRules]| some.iter().map(|r| r.id).collect::<Vec<_>>().join(", ");
-    if let Some(exactly) = known.iter().find(|r| plain(r.id) == name) {
-        return Ok(exactly.regime);
+fn parse_regime(text: &str, configured: &[Regime]) -> Result<Regime, String> {
+    let name = normalize(text);
+    let configured: Vec<&RegimeRules> = configured.iter().map(|regime| rules(*regime)).collect();
+    let ids = |candidates: &[&RegimeRules]| candidates.iter().map(|r| r.id).collect::<Vec<_>>().join(", ");
+    if let Some(exact_match) = configured.iter().find(|r| normalize(r.id) == name) {
+        return Ok(exact_match.regime);
     }
     if let Some((_, meanings)) = AMBIGUOUS_CODES.iter().find(|(code, _)| *code == name) {
         return Err(format!(
             "this code is ambiguous and could mean {meanings}: enter the full name of the jurisdiction, or one of {}",
-            ids(&known)
+            ids(&configured)
         ));
     }
-    let short = SHORT.iter().find(|(short, _)| *short == name);
-    let is_it = |r: &&&RegimeRules| {
+    let abbreviation = ABBREVIATIONS.iter().find(|(abbreviation, _)| *abbreviation == name);
+    let is_match = |r: &&&RegimeRules| {
         // Match ID prefixes, such as `us-ca` for `us-ca-ccpa`.
-        let begins = text.trim().to_lowercase().replace(['_', ' '], "-") + "-";
-        r.id.starts_with(&begins)
-            || short.is_some_and(|(_, ids)| ids.contains(&r.id))
+        let id_prefix = text.trim().to_lowercase().replace(['_', ' '], "-") + "-";
+        r.id.starts_with(&id_prefix)
+            || abbreviation.is_some_and(|(_, ids)| ids.contains(&r.id))
             // The code of a US state, such as TX.
             || r.id.strip_prefix("us-").and_then(|id| id.split('-').next()) == Some(name.as_str())
             || r.id == "eu-gdpr" && EEA_COUNTRIES.split_ascii_whitespace().any(|country| country == name)
-            || plain(r.title) == name
-            || plain(r.jurisdiction) == name
+            || normalize(r.title) == name
+            || normalize(r.jurisdiction) == name
     };
-    let found: Vec<&RegimeRules> = known.iter().filter(is_it).copied().collect();
-    match found.as_slice() {
-        [one] => Ok(one.regime),
+    let matching: Vec<&RegimeRules> = configured.iter().filter(is_match).copied().collect();
+    match matching.as_slice() {
+        [only_match] => Ok(only_match.regime),
         [] => Err(format!(
             "this law is not configured for the workflow: enter one of {}",
-            ids(&known)
+            ids(&configured)
         )),
         several => Err(format!(
             "this value matches more than one law: enter one of {}",
@@ -118,8 +118,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_law_is_known_by_its_id_its_beginning_or_its_short_name() {
-        let known = [Regime::UsCaCcpa, Regime::UsVa, Regime::EuGdpr];
+    fn matches_regime_by_id_prefix_or_abbreviation() {
+        let configured = [Regime::UsCaCcpa, Regime::UsVa, Regime::EuGdpr];
         for (text, expected) in [
             ("us-ca-ccpa", vec![Regime::UsCaCcpa]),
             ("us-ca", vec![Regime::UsCaCcpa]),
@@ -133,20 +133,20 @@ mod tests {
             ("FR; Norway", vec![Regime::EuGdpr]),
             ("", vec![]),
         ] {
-            assert_eq!(laws(text, &known), Ok(expected), "{text}");
+            assert_eq!(parse_regimes(text, &configured), Ok(expected), "{text}");
         }
-        assert!(laws("LGPD", &known).unwrap_err().contains("us-va"));
+        assert!(parse_regimes("LGPD", &configured).unwrap_err().contains("us-va"));
         let both = [Regime::EuGdpr, Regime::UkGdpr];
         assert!(
-            laws("GDPR", &both)
+            parse_regimes("GDPR", &both)
                 .unwrap_err()
                 .contains("eu-gdpr, uk-gdpr")
         );
-        assert!(laws("us", &known).is_err());
+        assert!(parse_regimes("us", &configured).is_err());
     }
 
     #[test]
-    fn a_code_with_two_meanings_is_rejected_whichever_laws_the_workflow_has() {
+    fn rejects_ambiguous_code_regardless_of_configured_regimes() {
         for (code, regime, meanings) in [
             ("DE", Regime::UsDe, "Delaware or Germany"),
             ("DE", Regime::EuGdpr, "Delaware or Germany"),
@@ -154,9 +154,9 @@ mod tests {
             ("ca", Regime::CaPipeda, "California or Canada"),
             ("No", Regime::EuGdpr, "Norway or the word"),
         ] {
-            let error = laws(code, &[regime]).unwrap_err();
+            let error = parse_regimes(code, &[regime]).unwrap_err();
             assert!(error.contains(meanings), "{error}");
         }
-        assert_eq!(laws("US-DE", &[Regime::UsDe]), Ok(vec![Regime::UsDe]));
+        assert_eq!(parse_regimes("US-DE", &[Regime::UsDe]), Ok(vec![Regime::UsDe]));
     }
 }

@@ -41,71 +41,71 @@ mod unsettled;
 mod workbook;
 
 use grid::Grid;
-use rows::{Fate, Reading};
-use settings::{Doubt, Facts, Settings};
+use rows::{RowDisposition, RowParser};
+use settings::{Ambiguity, WorkflowContext, ImportSettings};
 
 /// A spreadsheet cannot be parsed. Holds the error message and any settings that would resolve the
 /// error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{}", .0.what)]
-pub struct NoTable(pub Doubt);
+#[error("{}", .0.message)]
+pub struct SpreadsheetError(pub Ambiguity);
 
-impl NoTable {
-    fn new(what: impl Into<String>) -> Self {
-        Self(Doubt {
-            what: what.into(),
-            settled_by: Vec::new(),
+impl SpreadsheetError {
+    fn new(message: impl Into<String>) -> Self {
+        Self(Ambiguity {
+            message: message.into(),
+            choices: Vec::new(),
         })
     }
 }
 
 /// A parsed spreadsheet: its cells, its layout and the disposition of each row.
-pub struct Understood {
+pub struct ParsedSpreadsheet {
     pub grid: Grid,
     /// Describes to the user how the file was read, such as its encoding, separator or sheet.
-    pub read_as: Vec<String>,
+    pub format_details: Vec<String>,
     /// The field separator. `None` for a workbook.
     pub separator: Option<char>,
     /// The one-based number of the header row, if there is one.
     pub header: Option<u32>,
     pub columns: Vec<columns::Column>,
     /// Ambiguities that the user must resolve before any request is submitted.
-    pub doubts: Vec<Doubt>,
+    pub ambiguities: Vec<Ambiguity>,
     /// The number and disposition of each row below the header. A row with several request types
     /// has one entry per type.
-    pub rows: Vec<(u32, Fate)>,
+    pub rows: Vec<(u32, RowDisposition)>,
 }
 
 /// Parses a CSV file or workbook into privacy requests.
 ///
 /// Fails if the file is not a spreadsheet, exceeds the limits in [`grid`], or lacks a sheet, row or
 /// column that a setting names.
-pub fn understand(bytes: &[u8], settings: &Settings, facts: &Facts) -> Result<Understood, NoTable> {
-    let known = |text: &str| columns::is_known(text, settings, facts);
-    let opened = open::open(bytes, settings, &known)?;
-    let (grid, mut doubts) = (opened.grid, opened.doubts);
-    let header = header::find(&grid, settings, &known)?;
+pub fn parse_spreadsheet(bytes: &[u8], settings: &ImportSettings, workflow: &WorkflowContext) -> Result<ParsedSpreadsheet, SpreadsheetError> {
+    let is_column_name = |text: &str| columns::is_known_column_name(text, settings, workflow);
+    let opened = open::load_sheet(bytes, settings, &is_column_name)?;
+    let (grid, mut ambiguities) = (opened.grid, opened.ambiguities);
+    let header = header::find_header_row(&grid, settings, &is_column_name)?;
     if grid
         .rows
         .iter()
         .filter(|row| Some(row.number) > header)
         .count()
-        > grid::ROWS_MAX
+        > grid::MAX_ROWS
     {
-        return Err(grid::too_long());
+        return Err(grid::grid_too_large());
     }
-    let (columns, more) = columns::assign(&grid, header, settings, facts)?;
-    let settled = more.is_empty();
-    doubts.extend(more);
-    let reading = Reading::new(&columns, settled, settings, facts, &mut doubts);
-    let rows = reading.read(&grid, header, opened.guessed, &mut doubts);
-    Ok(Understood {
+    let (columns, column_ambiguities) = columns::assign_roles(&grid, header, settings, workflow)?;
+    let columns_resolved = column_ambiguities.is_empty();
+    ambiguities.extend(column_ambiguities);
+    let parser = RowParser::new(&columns, columns_resolved, settings, workflow, &mut ambiguities);
+    let rows = parser.parse_rows(&grid, header, opened.guessed_encoding, &mut ambiguities);
+    Ok(ParsedSpreadsheet {
         grid,
-        read_as: opened.read_as,
+        format_details: opened.format_details,
         separator: opened.separator,
         header,
         columns,
-        doubts,
+        ambiguities,
         rows,
     })
 }

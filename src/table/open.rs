@@ -1,24 +1,24 @@
 //! Detects a file's format from its content, not its name, and reads the file into a grid.
 
-use crate::grid::{BYTES_MAX, Grid};
-use crate::settings::{Doubt, Settings};
-use crate::{NoTable, plain_text, workbook};
+use crate::grid::{MAX_FILE_BYTES, Grid};
+use crate::settings::{Ambiguity, ImportSettings};
+use crate::{SpreadsheetError, plain_text, workbook};
 
 /// The contents of a file, before the header and columns are interpreted.
-pub struct Opened {
+pub struct LoadedSheet {
     pub grid: Grid,
     /// Describes to the user how the file was read, such as its encoding, separator or sheet.
-    pub read_as: Vec<String>,
+    pub format_details: Vec<String>,
     /// The field separator. `None` for a workbook.
     pub separator: Option<char>,
     /// The name of the encoding, if it had to be detected heuristically.
-    pub guessed: Option<&'static str>,
-    pub doubts: Vec<Doubt>,
+    pub guessed_encoding: Option<&'static str>,
+    pub ambiguities: Vec<Ambiguity>,
 }
 
 /// The magic numbers of common non-spreadsheet formats, each with a description for the error
 /// message.
-const OTHERS: [(&[u8], &str); 6] = [
+const UNSUPPORTED_FORMATS: [(&[u8], &str); 6] = [
     (b"%PDF", "a PDF"),
     (b"\x1f\x8b", "a gzip archive"),
     (b"7z\xbc\xaf", "an archive"),
@@ -30,39 +30,39 @@ const OTHERS: [(&[u8], &str); 6] = [
 /// Reads a workbook or delimited text file. `is_column_name` helps to detect the field separator.
 ///
 /// Fails if the file is not a spreadsheet or exceeds a size limit.
-pub fn open(
+pub fn load_sheet(
     bytes: &[u8],
-    settings: &Settings,
-    known: &dyn Fn(&str) -> bool,
-) -> Result<Opened, NoTable> {
-    if bytes.len() > BYTES_MAX {
-        return Err(too_large(None));
+    settings: &ImportSettings,
+    is_column_name: &dyn Fn(&str) -> bool,
+) -> Result<LoadedSheet, SpreadsheetError> {
+    if bytes.len() > MAX_FILE_BYTES {
+        return Err(file_too_large(None));
     }
     if bytes.starts_with(b"PK\x03\x04") || bytes.starts_with(b"PK\x05\x06") {
-        return workbook::open_zipped(bytes, settings);
+        return workbook::load_zipped(bytes, settings);
     }
     if bytes.starts_with(b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1") {
-        return workbook::open_old(bytes, settings);
+        return workbook::load_xls(bytes, settings);
     }
-    if let Some((_, what)) = OTHERS.iter().find(|(begin, _)| bytes.starts_with(begin)) {
-        return Err(NoTable::new(format!(
-            "the file is {what}, not a spreadsheet: {SAVE_AS}"
+    if let Some((_, description)) = UNSUPPORTED_FORMATS.iter().find(|(magic, _)| bytes.starts_with(magic)) {
+        return Err(SpreadsheetError::new(format!(
+            "the file is {description}, not a spreadsheet: {SAVE_AS_HINT}"
         )));
     }
-    plain_text::open(bytes, settings, known)
+    plain_text::load_delimited(bytes, settings, is_column_name)
 }
 
 /// Returns the error for a file above the size limit. `size` is in bytes, or `None` if the input
 /// was truncated at the limit.
 #[must_use]
-pub fn too_large(size: Option<u64>) -> NoTable {
+pub fn file_too_large(size: Option<u64>) -> SpreadsheetError {
     let size = size.map(|bytes| format!(" ({} MiB)", bytes.div_ceil(1 << 20)));
-    NoTable::new(format!(
+    SpreadsheetError::new(format!(
         "the file{} exceeds the limit of {} MiB: split it, and submit the parts one by one",
         size.unwrap_or_default(),
-        BYTES_MAX >> 20
+        MAX_FILE_BYTES >> 20
     ))
 }
 
 /// The remedy that error messages suggest for an unreadable file.
-pub const SAVE_AS: &str = "open the data in a spreadsheet application and save it as .xlsx or .csv";
+pub const SAVE_AS_HINT: &str = "open the data in a spreadsheet application and save it as .xlsx or .csv";

@@ -12,7 +12,7 @@ use jiff::tz::TimeZone;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use crate::dates::Received;
+use crate::dates::ReceiptTime;
 
 /// A data subject's identifiers: each name with its values, sorted and deduplicated.
 ///
@@ -21,10 +21,10 @@ use crate::dates::Received;
 pub struct Identifiers(Vec<(String, Vec<String>)>);
 
 impl From<BTreeMap<String, BTreeSet<String>>> for Identifiers {
-    fn from(all: BTreeMap<String, BTreeSet<String>>) -> Self {
-        let each = all.into_iter();
+    fn from(by_name: BTreeMap<String, BTreeSet<String>>) -> Self {
+        let entries = by_name.into_iter();
         Self(
-            each.map(|(name, values)| (name, values.into_iter().collect()))
+            entries.map(|(name, values)| (name, values.into_iter().collect()))
                 .collect(),
         )
     }
@@ -33,33 +33,33 @@ impl From<BTreeMap<String, BTreeSet<String>>> for Identifiers {
 impl Identifiers {
     /// Iterates over the identifier names and their values.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &[String])> {
-        let all = self.0.iter();
-        all.map(|(name, values)| (name.as_str(), values.as_slice()))
+        let entries = self.0.iter();
+        entries.map(|(name, values)| (name.as_str(), values.as_slice()))
     }
 
-    fn json(&self) -> Value {
-        let all = self.0.iter();
-        let all = all.map(|(name, values)| (name.clone(), json!(values)));
-        Value::Object(all.collect())
+    fn to_json(&self) -> Value {
+        let entries = self.0.iter();
+        let entries = entries.map(|(name, values)| (name.clone(), json!(values)));
+        Value::Object(entries.collect())
     }
 }
 
 /// A privacy request parsed from a spreadsheet row.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Request {
+pub struct ImportedRequest {
     pub kind: PrivacyRequestKind,
     /// The applicable laws. If empty, all of the workflow's laws apply.
     pub laws: Vec<Regime>,
     pub identifiers: Identifiers,
-    pub received: Received,
+    pub received: ReceiptTime,
     /// The data subject's own text. It is not part of the key, so that editing it does not create a second request.
     pub message: Option<String>,
 }
 
-impl Request {
+impl ImportedRequest {
     /// Returns the key by which the gateway recognizes a repeated submission.
     #[must_use]
-    pub fn key(&self) -> String {
+    pub fn idempotency_key(&self) -> String {
         let mut key = "table-".to_owned();
         for byte in self.digest() {
             let digit = |n: u8| char::from_digit(n.into(), 16).unwrap_or_default();
@@ -73,23 +73,23 @@ impl Request {
     pub fn digest(&self) -> [u8; 32] {
         let laws: Vec<&str> = self.laws.iter().map(|law| rules(*law).id).collect();
         let received = self.received.to_string();
-        let text = json!([1, self.kind, laws, self.identifiers.json(), received]).to_string();
+        let text = json!([1, self.kind, laws, self.identifiers.to_json(), received]).to_string();
         Sha256::digest(text).into()
     }
 
     /// Returns the JSON body for submitting the request to the gateway.
     #[must_use]
-    pub fn body(&self, channel: &str, known: &[Regime], now: Timestamp) -> Value {
+    pub fn to_gateway_body(&self, channel: &str, workflow_regimes: &[Regime], now: Timestamp) -> Value {
         let laws = if self.laws.is_empty() {
-            known
+            workflow_regimes
         } else {
             &self.laws
         };
         let mut body = json!({
             "kind": self.kind,
-            "identifiers": self.identifiers.json(),
+            "identifiers": self.identifiers.to_json(),
             "channel": channel,
-            "receivedAt": moment(self.received, laws).min(now),
+            "receivedAt": receipt_timestamp(self.received, laws).min(now),
         });
         if !self.laws.is_empty() {
             let laws = self.laws.iter().map(|law| rules(*law).id);
@@ -104,19 +104,19 @@ impl Request {
 
 /// Converts the time of receipt to a timestamp. A date becomes the last second that falls on that
 /// date in the time zones of all `laws`.
-fn moment(received: Received, laws: &[Regime]) -> Timestamp {
+fn receipt_timestamp(received: ReceiptTime, laws: &[Regime]) -> Timestamp {
     let day = match received {
-        Received::At(moment) => return moment,
-        Received::On(day) => day,
+        ReceiptTime::Timestamp(timestamp) => return timestamp,
+        ReceiptTime::Date(day) => day,
     };
-    let end = day.at(23, 59, 59, 0);
-    let of_laws = laws.iter().filter_map(|law| {
+    let end_of_day = day.at(23, 59, 59, 0);
+    let per_law = laws.iter().filter_map(|law| {
         let zone = TimeZone::get(rules(*law).zones.received_in).ok()?;
-        Some(end.to_zoned(zone).ok()?.timestamp())
+        Some(end_of_day.to_zoned(zone).ok()?.timestamp())
     });
-    let anywhere = || {
-        end.to_zoned(TimeZone::UTC)
+    let utc_fallback = || {
+        end_of_day.to_zoned(TimeZone::UTC)
             .map_or(Timestamp::MIN, |z| z.timestamp())
     };
-    of_laws.min().unwrap_or_else(anywhere)
+    per_law.min().unwrap_or_else(utc_fallback)
 }

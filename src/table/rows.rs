@@ -8,15 +8,15 @@ use jiff::ToSpan as _;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
 
-use crate::columns::{Column, Meaning};
-use crate::dates::{self, Received, Written};
+use crate::columns::{Column, ColumnRole};
+use crate::dates::{self, ReceiptTime, ParsedDate};
 use crate::grid::{Grid, Row};
-use crate::kinds::parse_kinds;
-use crate::laws::laws;
-use crate::requests::Request;
-use crate::settings::{DateOrder, Digits, Doubt, Facts, RowAction, Settings};
-use crate::values::{values, without_apostrophe};
-use crate::words::{Writing, plain};
+use crate::kinds::parse_request_types;
+use crate::laws::parse_regimes;
+use crate::requests::ImportedRequest;
+use crate::settings::{DateOrder, DigitCount, Ambiguity, WorkflowContext, RowAction, ImportSettings};
+use crate::values::{parse_identifier_values, strip_apostrophe};
+use crate::words::{IdentifierFormat, normalize};
 use crate::{results, selection};
 
 /// The gateway's limit for a request's message.
@@ -24,124 +24,124 @@ pub const MAX_MESSAGE_CHARS: usize = 4_000;
 
 /// What the import does with a row.
 #[derive(Clone, PartialEq, Eq)]
-pub enum Fate {
+pub enum RowDisposition {
     /// The row is submitted as this request.
-    File(Request),
+    Submit(ImportedRequest),
     /// The row repeats the request of this type in the earlier row with this number.
-    SameAs(u32, PrivacyRequestKind),
+    Duplicate(u32, PrivacyRequestKind),
     /// The row cannot be submitted. Holds the index of the offending column, if any, and the error
     /// message.
-    Not(Option<usize>, String),
+    Invalid(Option<usize>, String),
     /// The row is skipped for this reason: it is a header or heading, or the user excluded it.
-    Passed(&'static str),
+    Skipped(&'static str),
 }
 
 /// Parses the data rows of one spreadsheet, and holds the state that they share.
-pub(crate) struct Reading<'t> {
+pub(crate) struct RowParser<'t> {
     pub(crate) columns: &'t [Column],
     /// Whether roles were assigned to the columns without ambiguity.
-    pub(crate) settled: bool,
-    pub(crate) settings: &'t Settings,
-    pub(crate) facts: &'t Facts,
+    pub(crate) columns_resolved: bool,
+    pub(crate) settings: &'t ImportSettings,
+    pub(crate) workflow: &'t WorkflowContext,
     pub(crate) today: Date,
-    pub(crate) dates: Option<DateOrder>,
-    laws: Vec<Regime>,
-    people: Vec<Person<'t>>,
+    pub(crate) date_order: Option<DateOrder>,
+    configured_laws: Vec<Regime>,
+    identifier_columns: Vec<IdentifierColumn<'t>>,
     /// Parse results by cell text, cached because many rows have the same date or request type.
-    pub(crate) days: HashMap<String, Written>,
-    pub(crate) kinds: HashMap<String, Vec<PrivacyRequestKind>>,
+    pub(crate) date_cache: HashMap<String, ParsedDate>,
+    pub(crate) request_type_cache: HashMap<String, Vec<PrivacyRequestKind>>,
 }
 
 /// A column that holds an identifier of the data subject.
-struct Person<'t> {
-    at: usize,
+struct IdentifierColumn<'t> {
+    index: usize,
     name: &'t str,
-    writing: Writing,
-    digits: Option<Digits>,
+    format: IdentifierFormat,
+    digits: Option<DigitCount>,
 }
 
 /// The index of the offending column, if any, and the error message.
-pub(crate) type Why = (Option<usize>, String);
+pub(crate) type RowError = (Option<usize>, String);
 
-impl<'t> Reading<'t> {
+impl<'t> RowParser<'t> {
     /// Creates a parser. Adds an ambiguity if the laws in the settings cannot be parsed.
     pub(crate) fn new(
         columns: &'t [Column],
-        settled: bool,
-        settings: &'t Settings,
-        facts: &'t Facts,
-        doubts: &mut Vec<Doubt>,
+        columns_resolved: bool,
+        settings: &'t ImportSettings,
+        workflow: &'t WorkflowContext,
+        ambiguities: &mut Vec<Ambiguity>,
     ) -> Self {
-        let laws = laws(&settings.laws.join(","), &facts.regimes).unwrap_or_else(|why| {
-            let known = facts.regimes.iter().map(|r| rules(*r).id);
-            doubts.push(Doubt::new(why, "regime", known));
+        let laws = parse_regimes(&settings.laws.join(","), &workflow.regimes).unwrap_or_else(|error| {
+            let regime_ids = workflow.regimes.iter().map(|r| rules(*r).id);
+            ambiguities.push(Ambiguity::new(error, "regime", regime_ids));
             Vec::new()
         });
-        let people = columns.iter().filter_map(|column| {
-            let Meaning::Identifier(name) = &column.meaning else {
+        let identifier_columns = columns.iter().filter_map(|column| {
+            let ColumnRole::Identifier(name) = &column.role else {
                 return None;
             };
             let mut digits = settings.digits.iter();
-            Some(Person {
-                at: column.at,
+            Some(IdentifierColumn {
+                index: column.index,
                 name,
-                writing: Writing::of(name),
+                format: IdentifierFormat::from_name(name),
                 digits: digits.find(|(n, _)| n == name).map(|(_, digits)| *digits),
             })
         });
         Self {
-            people: people.collect(),
-            days: HashMap::new(),
-            kinds: HashMap::new(),
+            identifier_columns: identifier_columns.collect(),
+            date_cache: HashMap::new(),
+            request_type_cache: HashMap::new(),
             columns,
-            settled,
+            columns_resolved,
             settings,
-            facts,
-            today: facts.now.to_zoned(TimeZone::UTC).date(),
-            dates: settings.dates,
-            laws,
+            workflow,
+            today: workflow.now.to_zoned(TimeZone::UTC).date(),
+            date_order: settings.date_order,
+            configured_laws: laws,
         }
     }
 
     /// Returns the number and disposition of each row below the header, and appends to
     /// `ambiguities` what the user must resolve.
-    pub(crate) fn read(
+    pub(crate) fn parse_rows(
         mut self,
         grid: &Grid,
         header: Option<u32>,
-        guessed: Option<&'static str>,
-        doubts: &mut Vec<Doubt>,
-    ) -> Vec<(u32, Fate)> {
-        let below = grid.rows.iter().filter(|row| Some(row.number) > header);
-        let below: Vec<&Row> = below.collect();
-        let own = &self.settings.kinds;
-        self.days = each_once(&below, self.column(&Meaning::Received), dates::read);
-        self.kinds = each_once(&below, self.column(&Meaning::Kind), |text| {
-            parse_kinds(text, own)
+        guessed_encoding: Option<&'static str>,
+        ambiguities: &mut Vec<Ambiguity>,
+    ) -> Vec<(u32, RowDisposition)> {
+        let data_rows = grid.rows.iter().filter(|row| Some(row.number) > header);
+        let data_rows: Vec<&Row> = data_rows.collect();
+        let overrides = &self.settings.kind_labels;
+        self.date_cache = parse_distinct(&data_rows, self.column_index(&ColumnRole::Received), dates::parse_date);
+        self.request_type_cache = parse_distinct(&data_rows, self.column_index(&ColumnRole::RequestType), |text| {
+            parse_request_types(text, overrides)
         });
-        self.look_at_dates(&below, doubts);
-        self.look_at_kinds(&below, doubts);
-        self.look_at_identifiers(&below, guessed, doubts);
-        if below.is_empty() {
-            let what = "there are no rows below the header";
-            doubts.push(Doubt::new(what, "header", ["0"]));
+        self.check_dates(&data_rows, ambiguities);
+        self.check_request_types(&data_rows, ambiguities);
+        self.check_identifiers(&data_rows, guessed_encoding, ambiguities);
+        if data_rows.is_empty() {
+            let message = "there are no rows below the header";
+            ambiguities.push(Ambiguity::new(message, "header", ["0"]));
         }
-        let names = grid.rows.iter().find(|row| Some(row.number) == header);
-        let is_header = |row: &Row| names.is_some_and(|names| repeats(names, row));
-        let is_left_out =
-            |row: &Row| row.hidden && self.settings.hidden == Some(RowAction::LeaveOut);
-        let listed = below
+        let header_row = grid.rows.iter().find(|row| Some(row.number) == header);
+        let is_header = |row: &Row| header_row.is_some_and(|header_row| repeats_header(header_row, row));
+        let is_skipped_hidden =
+            |row: &Row| row.hidden && self.settings.hidden_rows == Some(RowAction::Skip);
+        let candidate_rows = data_rows
             .iter()
-            .filter(|row| !is_left_out(row) && !is_header(row));
-        let listed: Vec<&Row> = listed.copied().collect();
-        let width = names
-            .and_then(results::earlier)
+            .filter(|row| !is_skipped_hidden(row) && !is_header(row));
+        let candidate_rows: Vec<&Row> = candidate_rows.copied().collect();
+        let width = header_row
+            .and_then(results::original_width)
             .unwrap_or(self.columns.len());
         let excluded =
-            selection::exclude_rows(grid, &listed, width, self.columns, self.settings, doubts);
-        let (mut fates, mut first) = (Vec::new(), HashMap::new());
-        for row in below {
-            let reason = if is_left_out(row) {
+            selection::exclude_rows(grid, &candidate_rows, width, self.columns, self.settings, ambiguities);
+        let (mut dispositions, mut first_by_digest) = (Vec::new(), HashMap::new());
+        for row in data_rows {
+            let reason = if is_skipped_hidden(row) {
                 Some(selection::HIDDEN_REASON)
             } else if is_header(row) {
                 Some("repeated header row")
@@ -150,40 +150,40 @@ impl<'t> Reading<'t> {
             };
             if let Some(reason) = reason {
                 let formatting = selection::formatting_reason(grid, row, width, self.settings);
-                let fate = match formatting.unwrap_or(reason) {
-                    selection::POSSIBLE_HEADING_REASON => Fate::Not(None, reason.to_owned()),
-                    other => Fate::Passed(other),
+                let disposition = match formatting.unwrap_or(reason) {
+                    selection::POSSIBLE_HEADING_REASON => RowDisposition::Invalid(None, reason.to_owned()),
+                    other => RowDisposition::Skipped(other),
                 };
-                fates.push((row.number, fate));
+                dispositions.push((row.number, disposition));
                 continue;
             }
-            match self.requests(row) {
+            match self.parse_requests(row) {
                 Ok(requests) => {
                     for request in requests {
-                        let fate = deduplicate(request, &mut first, &mut fates);
-                        fates.push((row.number, fate));
+                        let disposition = deduplicate(request, &mut first_by_digest, &mut dispositions);
+                        dispositions.push((row.number, disposition));
                     }
                 }
-                Err((column, why)) => fates.push((row.number, Fate::Not(column, why))),
+                Err((column, error)) => dispositions.push((row.number, RowDisposition::Invalid(column, error))),
             }
         }
-        fates
+        dispositions
     }
 
     /// Returns the index of the column with this role.
-    pub(crate) fn column(&self, meaning: &Meaning) -> Option<usize> {
+    pub(crate) fn column_index(&self, role: &ColumnRole) -> Option<usize> {
         let mut columns = self.columns.iter();
-        columns.find(|c| c.meaning == *meaning).map(|c| c.at)
+        columns.find(|c| c.role == *role).map(|c| c.index)
     }
 
     /// Parses a row into one request per request type.
-    fn requests(&self, row: &Row) -> Result<Vec<Request>, Why> {
-        let identifiers = self.identifiers(row)?;
-        let kinds = self.row_kinds(row)?;
+    fn parse_requests(&self, row: &Row) -> Result<Vec<ImportedRequest>, RowError> {
+        let identifiers = self.parse_identifiers(row)?;
+        let kinds = self.request_types(row)?;
         if kinds.iter().any(|kind| !kind.is_manual()) {
-            for (target, needs) in &self.facts.needs {
-                if let Some(missing) = needs.missing(|name| identifiers.contains_key(name)) {
-                    let column = self.column(&Meaning::Identifier(missing.first));
+            for (target, requirements) in &self.workflow.requirements {
+                if let Some(missing) = requirements.missing(|name| identifiers.contains_key(name)) {
+                    let column = self.column_index(&ColumnRole::Identifier(missing.first));
                     let name = missing.description;
                     return Err((
                         column,
@@ -194,8 +194,8 @@ impl<'t> Reading<'t> {
                 }
             }
         }
-        let (laws, received, message) = (self.laws(row)?, self.received(row)?, self.message(row)?);
-        let requests = kinds.iter().map(|kind| Request {
+        let (laws, received, message) = (self.parse_laws(row)?, self.parse_receipt_time(row)?, self.parse_message(row)?);
+        let requests = kinds.iter().map(|kind| ImportedRequest {
             kind: *kind,
             laws: laws.clone(),
             identifiers: identifiers.clone().into(),
@@ -205,10 +205,10 @@ impl<'t> Reading<'t> {
         Ok(requests.collect())
     }
 
-    fn message(&self, row: &Row) -> Result<Option<String>, Why> {
-        let column = self.column(&Meaning::Message);
+    fn parse_message(&self, row: &Row) -> Result<Option<String>, RowError> {
+        let column = self.column_index(&ColumnRole::Message);
         let cell = column.and_then(|column| row.cell(column));
-        let message = cell.map(|cell| without_apostrophe(cell.text.trim()));
+        let message = cell.map(|cell| strip_apostrophe(cell.text.trim()));
         if message.is_some_and(|text| text.chars().count() > MAX_MESSAGE_CHARS) {
             return Err((
                 column,
@@ -218,37 +218,37 @@ impl<'t> Reading<'t> {
         Ok(message.map(str::to_owned))
     }
 
-    fn identifiers(&self, row: &Row) -> Result<BTreeMap<String, BTreeSet<String>>, Why> {
-        let mut all: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-        for person in &self.people {
-            let Some(cell) = row.cell(person.at) else {
+    fn parse_identifiers(&self, row: &Row) -> Result<BTreeMap<String, BTreeSet<String>>, RowError> {
+        let mut identifiers: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+        for column in &self.identifier_columns {
+            let Some(cell) = row.cell(column.index) else {
                 continue;
             };
-            let found = values(cell, person.writing, person.digits);
-            let found = found.map_err(|why| (Some(person.at), why))?;
-            if !found.is_empty() {
-                all.entry(person.name.to_owned()).or_default().extend(found);
+            let parsed = parse_identifier_values(cell, column.format, column.digits);
+            let parsed = parsed.map_err(|error| (Some(column.index), error))?;
+            if !parsed.is_empty() {
+                identifiers.entry(column.name.to_owned()).or_default().extend(parsed);
             }
         }
-        if all.is_empty() {
+        if identifiers.is_empty() {
             return Err((
                 None,
                 "the row has no identifier for the data subject".to_owned(),
             ));
         }
-        Ok(all)
+        Ok(identifiers)
     }
 
     /// Returns the request types of a row.
-    pub(crate) fn row_kinds(&self, row: &Row) -> Result<&[PrivacyRequestKind], Why> {
+    pub(crate) fn request_types(&self, row: &Row) -> Result<&[PrivacyRequestKind], RowError> {
         if let Some(kind) = &self.settings.kind {
             return Ok(std::slice::from_ref(kind));
         }
-        let column = self.column(&Meaning::Kind);
+        let column = self.column_index(&ColumnRole::RequestType);
         let cell = column.and_then(|column| row.cell(column));
         let cell = cell.ok_or_else(|| (column, "the request type is missing".to_owned()))?;
-        let known = self.kinds.get(&cell.text).filter(|kinds| !kinds.is_empty());
-        known.map(Vec::as_slice).ok_or_else(|| {
+        let recognized = self.request_type_cache.get(&cell.text).filter(|kinds| !kinds.is_empty());
+        recognized.map(Vec::as_slice).ok_or_else(|| {
             (
                 column,
                 "the request type is not recognized: enter deletion, access, correction or opt-out"
@@ -257,48 +257,48 @@ impl<'t> Reading<'t> {
         })
     }
 
-    fn laws(&self, row: &Row) -> Result<Vec<Regime>, Why> {
-        let column = self.column(&Meaning::Law);
+    fn parse_laws(&self, row: &Row) -> Result<Vec<Regime>, RowError> {
+        let column = self.column_index(&ColumnRole::Law);
         match column.and_then(|column| row.cell(column)) {
             Some(cell) if self.settings.laws.is_empty() => {
-                laws(&cell.text, &self.facts.regimes).map_err(|why| (column, why))
+                parse_regimes(&cell.text, &self.workflow.regimes).map_err(|error| (column, error))
             }
-            _ => Ok(self.laws.clone()),
+            _ => Ok(self.configured_laws.clone()),
         }
     }
 
-    fn received(&self, row: &Row) -> Result<Received, Why> {
-        let column = self.column(&Meaning::Received);
+    fn parse_receipt_time(&self, row: &Row) -> Result<ReceiptTime, RowError> {
+        let column = self.column_index(&ColumnRole::Received);
         let Some(cell) = column.and_then(|column| row.cell(column)) else {
-            let day = self.settings.received.map(Received::On);
+            let day = self.settings.received.map(ReceiptTime::Date);
             return day.ok_or_else(|| (column, "the date received is missing".to_owned()));
         };
-        let written = self.days.get(&cell.text);
-        let received = match written.copied().unwrap_or(Written::None) {
-            Written::Clear(received) => Some(received),
-            Written::Numbers {
+        let parsed = self.date_cache.get(&cell.text);
+        let received = match parsed.copied().unwrap_or(ParsedDate::Invalid) {
+            ParsedDate::Unambiguous(received) => Some(received),
+            ParsedDate::Ambiguous {
                 first,
                 second,
                 year,
                 ..
             } if first == second => {
-                dates::day(first, second, year, DateOrder::DayFirst).map(Received::On)
+                dates::resolve_date(first, second, year, DateOrder::DayFirst).map(ReceiptTime::Date)
             }
-            Written::Numbers {
+            ParsedDate::Ambiguous {
                 first,
                 second,
                 year,
                 ..
             } => {
-                let Some(order) = self.dates else {
+                let Some(order) = self.date_order else {
                     return Err((
                         column,
                         "the date is ambiguous: the day or the month could come first".to_owned(),
                     ));
                 };
-                dates::day(first, second, year, order).map(Received::On)
+                dates::resolve_date(first, second, year, order).map(ReceiptTime::Date)
             }
-            Written::None => None,
+            ParsedDate::Invalid => None,
         };
         let received = received.ok_or_else(|| {
             (
@@ -307,11 +307,11 @@ impl<'t> Reading<'t> {
             )
         })?;
         let day = match received {
-            Received::On(day) => day,
-            Received::At(moment) => moment.to_zoned(TimeZone::UTC).date(),
+            ReceiptTime::Date(day) => day,
+            ReceiptTime::Timestamp(timestamp) => timestamp.to_zoned(TimeZone::UTC).date(),
         };
-        let days = self.facts.days_ago_max;
-        let earliest = self.today.saturating_sub(days.days());
+        let max_age_days = self.workflow.max_age_days;
+        let earliest = self.today.saturating_sub(max_age_days.days());
         let latest = self.today.saturating_add(1.day());
         if day > latest {
             return Err((column, "the date received is in the future".to_owned()));
@@ -320,7 +320,7 @@ impl<'t> Reading<'t> {
             return Err((
                 column,
                 format!(
-                    "the date received is more than {days} days ago, which is too old to import: handle this request manually"
+                    "the date received is more than {max_age_days} days ago, which is too old to import: handle this request manually"
                 ),
             ));
         }
@@ -334,56 +334,56 @@ impl<'t> Reading<'t> {
 /// `first_by_digest` maps the digests of earlier requests to their indexes in `dispositions`. The
 /// caller must push the result to `dispositions` next.
 fn deduplicate(
-    request: Request,
-    first: &mut HashMap<[u8; 32], usize>,
-    fates: &mut [(u32, Fate)],
-) -> Fate {
-    let index = *first.entry(request.digest()).or_insert(fates.len());
-    let Some((row, Fate::File(earlier))) = fates.get_mut(index) else {
-        return Fate::File(request);
+    request: ImportedRequest,
+    first_by_digest: &mut HashMap<[u8; 32], usize>,
+    dispositions: &mut [(u32, RowDisposition)],
+) -> RowDisposition {
+    let index = *first_by_digest.entry(request.digest()).or_insert(dispositions.len());
+    let Some((row, RowDisposition::Submit(earlier))) = dispositions.get_mut(index) else {
+        return RowDisposition::Submit(request);
     };
     match (&mut earlier.message, request.message) {
-        (Some(text), Some(more)) if !text.contains(&more) => {
-            if text.chars().count() + 2 + more.chars().count() > MAX_MESSAGE_CHARS {
-                let why = format!(
+        (Some(text), Some(new_message)) if !text.contains(&new_message) => {
+            if text.chars().count() + 2 + new_message.chars().count() > MAX_MESSAGE_CHARS {
+                let error = format!(
                     "this row is the same request as row {row}, and the messages of both rows together exceed {MAX_MESSAGE_CHARS} \
                      characters: shorten them"
                 );
-                return Fate::Not(None, why);
+                return RowDisposition::Invalid(None, error);
             }
-            text.extend(["\n\n", &more]);
+            text.extend(["\n\n", &new_message]);
         }
-        (text @ None, more) => *text = more,
+        (text @ None, new_message) => *text = new_message,
         (Some(_), _) => {}
     }
-    Fate::SameAs(*row, request.kind)
+    RowDisposition::Duplicate(*row, request.kind)
 }
 
 /// Parses each distinct value of a column once, and returns the results by cell text.
-fn each_once<T>(
+fn parse_distinct<T>(
     rows: &[&Row],
     column: Option<usize>,
-    say: impl Fn(&str) -> T,
+    parse: impl Fn(&str) -> T,
 ) -> HashMap<String, T> {
-    let mut all = HashMap::new();
+    let mut parsed = HashMap::new();
     let Some(column) = column else {
-        return all;
+        return parsed;
     };
     for cell in rows.iter().filter_map(|row| row.cell(column)) {
-        if !all.contains_key(&cell.text) {
-            all.insert(cell.text.clone(), say(&cell.text));
+        if !parsed.contains_key(&cell.text) {
+            parsed.insert(cell.text.clone(), parse(&cell.text));
         }
     }
-    all
+    parsed
 }
 
 /// Returns whether a row repeats the header, as happens when several lists are concatenated.
-fn repeats(names: &Row, row: &Row) -> bool {
-    let cells = names.cells.iter().zip(&row.cells);
-    let mut both = cells.filter(|(name, cell)| !name.is_blank() && !cell.is_blank());
+fn repeats_header(header_row: &Row, row: &Row) -> bool {
+    let cells = header_row.cells.iter().zip(&row.cells);
+    let mut pairs = cells.filter(|(name, cell)| !name.is_blank() && !cell.is_blank());
     let mut count = 0;
-    both.all(|(name, cell)| {
+    pairs.all(|(name, cell)| {
         count += 1;
-        plain(&name.text) == plain(&cell.text)
+        normalize(&name.text) == normalize(&cell.text)
     }) && count > 1
 }

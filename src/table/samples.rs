@@ -4,27 +4,27 @@ use std::collections::BTreeSet;
 
 use domicile_rules::deadlines::rules;
 
-use crate::Understood;
-use crate::requests::Request;
+use crate::ParsedSpreadsheet;
+use crate::requests::ImportedRequest;
 
 const MAX_SAMPLES: usize = 5;
 /// Longer messages are abbreviated in the preview.
 const MAX_MESSAGE_PREVIEW_CHARS: usize = 60;
 
 /// One request in the preview. It holds personal data and must not be logged.
-pub struct Sample {
+pub struct RequestSample {
     /// The row number in the spreadsheet.
     pub row: u32,
     /// The request type, identifiers, date of receipt, laws and message, on one line.
     pub text: String,
 }
 
-impl Understood {
+impl ParsedSpreadsheet {
     /// Returns up to five requests in row order. Requests that differ from all earlier ones in type
     /// or in the length of an identifier are preferred, because they reveal a lost leading zero or
     /// prefix.
     #[must_use]
-    pub fn samples(&self) -> Vec<Sample> {
+    pub fn samples(&self) -> Vec<RequestSample> {
         let mut shapes = BTreeSet::new();
         let (distinct, similar): (Vec<_>, Vec<_>) = self
             .requests()
@@ -36,7 +36,7 @@ impl Understood {
             .take(MAX_SAMPLES)
             .collect();
         chosen.sort_by_key(|(row, _)| *row);
-        let samples = chosen.into_iter().map(|(row, request)| Sample {
+        let samples = chosen.into_iter().map(|(row, request)| RequestSample {
             row,
             text: describe_request(request),
         });
@@ -45,14 +45,14 @@ impl Understood {
 }
 
 /// Returns the length of each identifier value. All email addresses count as equally long.
-fn value_lengths(request: &Request) -> Vec<usize> {
+fn value_lengths(request: &ImportedRequest) -> Vec<usize> {
     let values = request.identifiers.iter().flat_map(|(_, values)| values);
     values
         .map(|value| if value.contains('@') { 0 } else { value.len() })
         .collect()
 }
 
-fn describe_request(request: &Request) -> String {
+fn describe_request(request: &ImportedRequest) -> String {
     let mut parts = vec![request.kind.to_string()];
     for (name, values) in request.identifiers.iter() {
         parts.extend(values.iter().map(|value| format!("{name} \"{value}\"")));

@@ -7,23 +7,23 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::columns::{Column, Meaning};
-use crate::dates::{self, Written};
-use crate::grid::{Cell, Form, Grid, Row, letters};
-use crate::kinds::parse_kinds;
-use crate::results::ADDED;
-use crate::settings::{Doubt, RowAction, Settings};
-use crate::words::{Writing, is_email, plain};
+use crate::columns::{Column, ColumnRole};
+use crate::dates::{self, ParsedDate};
+use crate::grid::{Cell, CellKind, Grid, Row, column_letters};
+use crate::kinds::parse_request_types;
+use crate::results::RESULT_COLUMNS;
+use crate::settings::{Ambiguity, RowAction, ImportSettings};
+use crate::words::{IdentifierFormat, is_email_identifier, normalize};
 
 /// The number of groups that are listed at once. A further question covers the rest.
 const MAX_QUESTIONS: usize = 12;
 /// A row with more filled cells is an incomplete request, unless it has a stop phrase.
 const MAX_HEADING_CELLS: usize = 3;
-const STRUCK: &str = "struck";
-const BELOW: &str = "below";
-const EMPTY: &str = "(empty)";
+const STRUCK_KEY: &str = "struck";
+const BELOW_SCOPE: &str = "below";
+const EMPTY_LABEL: &str = "(empty)";
 /// The label of the status `*`, whose key would otherwise be the wildcard.
-const ASTERISK: &str = "(asterisk)";
+const ASTERISK_LABEL: &str = "(asterisk)";
 /// The reason for a row that is either a heading or an incomplete request. It is reported as an error, so that no request is overlooked.
 pub(crate) const POSSIBLE_HEADING_REASON: &str =
     "this row looks like a heading: if it is a request, fill in the missing cells";
@@ -70,13 +70,13 @@ const OPEN_STATUSES: [&str; 8] = [
 
 /// How certain it is that a row is a heading.
 #[derive(Clone, Copy)]
-enum Heading {
+enum HeadingConfidence {
     Certain,
     /// The row may be an incomplete request instead.
     Possible,
 }
 
-impl Heading {
+impl HeadingConfidence {
     /// Returns the reason that the results file gives for the row.
     fn reason(self) -> &'static str {
         match self {
@@ -104,8 +104,8 @@ pub(crate) fn exclude_rows(
     rows: &[&Row],
     width: usize,
     columns: &[Column],
-    settings: &Settings,
-    doubts: &mut Vec<Doubt>,
+    settings: &ImportSettings,
+    ambiguities: &mut Vec<Ambiguity>,
 ) -> HashMap<u32, &'static str> {
     let mut excluded = HashMap::new();
     let headings = find_headings(rows, width, columns);
@@ -125,32 +125,32 @@ pub(crate) fn exclude_rows(
 
     let mut undecided = Vec::new();
     for group in &groups {
-        match decision(settings, &group.key) {
-            Some(RowAction::LeaveOut) => {
+        match configured_action(settings, &group.key) {
+            Some(RowAction::Skip) => {
                 excluded.extend(group.rows.iter().map(|row| (*row, group.reason)));
             }
             None if group.needs_decision => undecided.push(group),
-            Some(RowAction::File) | None => {}
+            Some(RowAction::Submit) | None => {}
         }
     }
     // A group needs no decision if all of its rows are already skipped.
     undecided.retain(|group| group.rows.iter().any(|row| !excluded.contains_key(row)));
-    doubts.extend(
+    ambiguities.extend(
         undecided
             .iter()
             .take(MAX_QUESTIONS)
-            .map(|group| group.question()),
+            .map(|group| group.to_ambiguity()),
     );
-    if let Some(key) = undecided.get(MAX_QUESTIONS).and_then(|g| wildcard(&g.key)) {
-        let text = format!("{}: submit them, or leave them out?", describe_rows(&key));
-        doubts.push(question(text, &key));
+    if let Some(key) = undecided.get(MAX_QUESTIONS).and_then(|g| wildcard_key(&g.key)) {
+        let text = format!("{}: submit them, or leave them out?", describe_row_group(&key));
+        ambiguities.push(group_ambiguity(text, &key));
     }
-    if grid.conditional_strikethrough && decision(settings, STRUCK) != Some(RowAction::File) {
+    if grid.conditional_strikethrough && configured_action(settings, STRUCK_KEY) != Some(RowAction::Submit) {
         let text = "this sheet uses conditional formatting to strike rows through, and Domicile cannot tell which rows are affected. \
             Delete those rows and the formatting rule, or confirm that struck-through rows are submitted too";
-        doubts.push(Doubt::new(text, "rows", [format!("{STRUCK}=file")]));
+        ambiguities.push(Ambiguity::new(text, "rows", [format!("{STRUCK_KEY}=file")]));
     }
-    doubts.extend(check_keys(settings, &groups));
+    ambiguities.extend(check_unmatched_keys(settings, &groups));
     excluded
 }
 
@@ -163,18 +163,18 @@ pub(crate) fn formatting_reason(
     grid: &Grid,
     row: &Row,
     width: usize,
-    settings: &Settings,
+    settings: &ImportSettings,
 ) -> Option<&'static str> {
-    let earlier = row.cell(width + ADDED.len() - 1);
-    let had = |reason: &str| {
-        earlier.is_some_and(|cell| cell.text == reason || cell.text == HIDDEN_AND_STRUCK_REASON)
+    let previous_reason = row.cell(width + RESULT_COLUMNS.len() - 1);
+    let had_reason = |reason: &str| {
+        previous_reason.is_some_and(|cell| cell.text == reason || cell.text == HIDDEN_AND_STRUCK_REASON)
     };
-    let is_hidden = row.hidden && settings.hidden != Some(RowAction::File);
+    let is_hidden = row.hidden && settings.hidden_rows != Some(RowAction::Submit);
     let is_struck = grid.struck_rows.contains(&row.number)
-        && decision(settings, STRUCK) != Some(RowAction::File);
+        && configured_action(settings, STRUCK_KEY) != Some(RowAction::Submit);
     match (
-        is_hidden || had(HIDDEN_REASON),
-        is_struck || had(STRUCK_REASON),
+        is_hidden || had_reason(HIDDEN_REASON),
+        is_struck || had_reason(STRUCK_REASON),
     ) {
         (true, true) => Some(HIDDEN_AND_STRUCK_REASON),
         (true, false) => Some(HIDDEN_REASON),
@@ -185,64 +185,64 @@ pub(crate) fn formatting_reason(
 
 /// Describes the rows that a key of the `rows` setting selects.
 #[must_use]
-pub fn describe_rows(key: &str) -> String {
+pub fn describe_row_group(key: &str) -> String {
     match key.split_once(':') {
         None => "rows with struck-through text".to_owned(),
-        Some((BELOW, "*")) => "rows below any other heading".to_owned(),
-        Some((BELOW, row)) => format!("rows below the heading in row {row}"),
+        Some((BELOW_SCOPE, "*")) => "rows below any other heading".to_owned(),
+        Some((BELOW_SCOPE, row)) => format!("rows below the heading in row {row}"),
         Some((column, "*")) => format!("rows with any other status in column {column}"),
-        Some((column, EMPTY)) => format!("rows with no status in column {column}"),
+        Some((column, EMPTY_LABEL)) => format!("rows with no status in column {column}"),
         Some((column, status)) => format!("rows marked \"{status}\" in column {column}"),
     }
 }
 
 impl RowGroup {
-    fn question(&self) -> Doubt {
+    fn to_ambiguity(&self) -> Ambiguity {
         let text = format!(
             "{} ({}, from row {}): submit them, or leave them out?",
-            describe_rows(&self.key),
+            describe_row_group(&self.key),
             self.rows.len(),
             self.rows.first().copied().unwrap_or_default()
         );
-        question(text, &self.key)
+        group_ambiguity(text, &self.key)
     }
 }
 
-fn question(text: String, key: &str) -> Doubt {
-    Doubt::new(
+fn group_ambiguity(text: String, key: &str) -> Ambiguity {
+    Ambiguity::new(
         text,
         "rows",
         ["leave-out", "file"].map(|action| format!("{key}={action}")),
     )
 }
 
-fn wildcard(key: &str) -> Option<String> {
+fn wildcard_key(key: &str) -> Option<String> {
     key.split_once(':').map(|(scope, _)| format!("{scope}:*"))
 }
 
-fn same_key(one: &str, other: &str) -> bool {
-    one.to_lowercase() == other.to_lowercase()
+fn is_same_key(left: &str, right: &str) -> bool {
+    left.to_lowercase() == right.to_lowercase()
 }
 
-fn decision(settings: &Settings, key: &str) -> Option<RowAction> {
-    let find = |key: &str| settings.rows.iter().rfind(|(k, _)| same_key(k, key));
-    let (_, action) = find(key).or_else(|| find(&wildcard(key)?))?;
+fn configured_action(settings: &ImportSettings, key: &str) -> Option<RowAction> {
+    let find = |key: &str| settings.row_groups.iter().rfind(|(k, _)| is_same_key(k, key));
+    let (_, action) = find(key).or_else(|| find(&wildcard_key(key)?))?;
     Some(*action)
 }
 
 /// Reports a skip key that matches no rows while its wildcard submits rows. A typo in the key would
 /// submit the rows that it was meant to skip.
-fn check_keys(settings: &Settings, groups: &[RowGroup]) -> Option<Doubt> {
-    let (key, _) = settings.rows.iter().find(|(key, action)| {
-        *action == RowAction::LeaveOut
-            && wildcard(key).and_then(|key| decision(settings, &key)) == Some(RowAction::File)
-            && !groups.iter().any(|group| same_key(&group.key, key))
+fn check_unmatched_keys(settings: &ImportSettings, groups: &[RowGroup]) -> Option<Ambiguity> {
+    let (key, _) = settings.row_groups.iter().find(|(key, action)| {
+        *action == RowAction::Skip
+            && wildcard_key(key).and_then(|key| configured_action(settings, &key)) == Some(RowAction::Submit)
+            && !groups.iter().any(|group| is_same_key(&group.key, key))
     })?;
     let text = format!(
         "you chose to leave out {}, but there are no such rows: correct or remove that choice",
-        describe_rows(key)
+        describe_row_group(key)
     );
-    Some(Doubt::new(text, "rows", Vec::<String>::new()))
+    Some(Ambiguity::new(text, "rows", Vec::<String>::new()))
 }
 
 fn struck_group(grid: &Grid, rows: &[&Row]) -> Option<RowGroup> {
@@ -251,7 +251,7 @@ fn struck_group(grid: &Grid, rows: &[&Row]) -> Option<RowGroup> {
         .filter(|row| grid.struck_rows.contains(row))
         .collect();
     (!rows.is_empty()).then(|| RowGroup {
-        key: STRUCK.to_owned(),
+        key: STRUCK_KEY.to_owned(),
         rows,
         reason: STRUCK_REASON,
         needs_decision: true,
@@ -260,14 +260,14 @@ fn struck_group(grid: &Grid, rows: &[&Row]) -> Option<RowGroup> {
 
 /// Groups rows by their value in a status column, or by the stop phrase in another column.
 fn status_groups(rows: &[&Row], column: &Column) -> Vec<RowGroup> {
-    let label = |row: &Row| match (&column.meaning, row.cell(column.at)) {
-        (Meaning::Status, None) => Some(EMPTY.to_owned()),
-        (Meaning::Status, Some(cell)) if cell.text.trim() == "*" => Some(ASTERISK.to_owned()),
-        (Meaning::Status, Some(cell)) => {
+    let label = |row: &Row| match (&column.role, row.cell(column.index)) {
+        (ColumnRole::Status, None) => Some(EMPTY_LABEL.to_owned()),
+        (ColumnRole::Status, Some(cell)) if cell.text.trim() == "*" => Some(ASTERISK_LABEL.to_owned()),
+        (ColumnRole::Status, Some(cell)) => {
             Some(cell.text.split_whitespace().collect::<Vec<_>>().join(" "))
         }
-        (Meaning::Message, _) | (_, None) => None,
-        (_, Some(cell)) => stop_phrase(cell).map(str::to_owned),
+        (ColumnRole::Message, _) | (_, None) => None,
+        (_, Some(cell)) => cell_stop_phrase(cell).map(str::to_owned),
     };
     let mut groups = BTreeMap::<String, RowGroup>::new();
     for row in rows {
@@ -277,7 +277,7 @@ fn status_groups(rows: &[&Row], column: &Column) -> Vec<RowGroup> {
         let group = groups
             .entry(label.to_lowercase())
             .or_insert_with(|| RowGroup {
-                key: format!("{}:{label}", letters(column.at)),
+                key: format!("{}:{label}", column_letters(column.index)),
                 rows: Vec::new(),
                 reason: "left out by status",
                 needs_decision: true,
@@ -286,7 +286,7 @@ fn status_groups(rows: &[&Row], column: &Column) -> Vec<RowGroup> {
     }
     let is_uniform = groups.len() == 1;
     for (label, group) in &mut groups {
-        let is_open = label == EMPTY || OPEN_STATUSES.contains(&label.replace(' ', "").as_str());
+        let is_open = label == EMPTY_LABEL || OPEN_STATUSES.contains(&label.replace(' ', "").as_str());
         group.needs_decision = !(is_uniform && is_open);
     }
     let mut groups: Vec<RowGroup> = groups.into_values().collect();
@@ -294,8 +294,8 @@ fn status_groups(rows: &[&Row], column: &Column) -> Vec<RowGroup> {
     groups
 }
 
-fn stop_phrase(cell: &Cell) -> Option<&'static str> {
-    if cell.form == Form::Number || cell.form == Form::Day {
+fn cell_stop_phrase(cell: &Cell) -> Option<&'static str> {
+    if cell.kind == CellKind::Number || cell.kind == CellKind::DateTime {
         return None;
     }
     find_stop_phrase(&cell.text)
@@ -317,15 +317,15 @@ pub(crate) fn find_stop_phrase(text: &str) -> Option<&'static str> {
 }
 
 /// Groups rows by the nearest heading above them. A possible heading starts a group, but does not end that of a certain one.
-fn section_groups(rows: &[&Row], headings: &[(u32, Heading)]) -> Vec<RowGroup> {
+fn section_groups(rows: &[&Row], headings: &[(u32, HeadingConfidence)]) -> Vec<RowGroup> {
     let mut sections = BTreeMap::<u32, Vec<u32>>::new();
     let mut headings = headings.iter().peekable();
     let (mut certain, mut possible) = (None, None);
     for row in rows {
         while let Some(&(number, kind)) = headings.next_if(|heading| heading.0 < row.number) {
             match kind {
-                Heading::Certain => (certain, possible) = (Some(number), None),
-                Heading::Possible => possible = Some(number),
+                HeadingConfidence::Certain => (certain, possible) = (Some(number), None),
+                HeadingConfidence::Possible => possible = Some(number),
             }
         }
         for heading in [certain, possible].into_iter().flatten() {
@@ -333,7 +333,7 @@ fn section_groups(rows: &[&Row], headings: &[(u32, Heading)]) -> Vec<RowGroup> {
         }
     }
     let groups = sections.into_iter().map(|(heading, rows)| RowGroup {
-        key: format!("{BELOW}:{heading}"),
+        key: format!("{BELOW_SCOPE}:{heading}"),
         rows,
         reason: "left out by section",
         needs_decision: true,
@@ -342,17 +342,17 @@ fn section_groups(rows: &[&Row], headings: &[(u32, Heading)]) -> Vec<RowGroup> {
 }
 
 /// Finds the rows that hold a caption instead of a request and have rows below them.
-fn find_headings(rows: &[&Row], width: usize, columns: &[Column]) -> Vec<(u32, Heading)> {
+fn find_headings(rows: &[&Row], width: usize, columns: &[Column]) -> Vec<(u32, HeadingConfidence)> {
     if !columns
         .iter()
-        .any(|c| matches!(c.meaning, Meaning::Identifier(_)))
+        .any(|c| matches!(c.role, ColumnRole::Identifier(_)))
     {
         return Vec::new();
     }
     // Any text is a valid customer number. It is a caption only in a column whose other values look different.
     let is_code = |text: &str| text.contains(|c: char| c.is_ascii_digit()) && !has_words(text);
     let holds_codes = |column: &Column| {
-        let cells = rows.iter().take(200).filter_map(|row| row.cell(column.at));
+        let cells = rows.iter().take(200).filter_map(|row| row.cell(column.index));
         let (codes, others): (Vec<_>, Vec<_>) = cells.partition(|cell| is_code(&cell.text));
         codes.len() > others.len()
     };
@@ -362,35 +362,35 @@ fn find_headings(rows: &[&Row], width: usize, columns: &[Column]) -> Vec<(u32, H
             columns
                 .iter()
                 .take(width)
-                .filter_map(|c| Some((c, row.cell(c.at)?)))
+                .filter_map(|c| Some((c, row.cell(c.index)?)))
         };
         // A valid date or request type is request data, so this only matters for rows that cannot be submitted.
         let fills_date_or_kind =
-            filled().any(|(column, _)| matches!(column.meaning, Meaning::Received | Meaning::Kind));
-        let is_request_data = |(column, cell): (&Column, &Cell)| match &column.meaning {
-            Meaning::Identifier(name) if is_email(name) => cell.text.contains('@'),
-            Meaning::Identifier(name) => {
+            filled().any(|(column, _)| matches!(column.role, ColumnRole::Received | ColumnRole::RequestType));
+        let is_request_data = |(column, cell): (&Column, &Cell)| match &column.role {
+            ColumnRole::Identifier(name) if is_email_identifier(name) => cell.text.contains('@'),
+            ColumnRole::Identifier(name) => {
                 let is_set_apart = has_words(&cell.text)
                     || (after_gap || fills_date_or_kind) && !is_code(&cell.text);
-                let expects_code = Writing::of(name) == Writing::Telephone
-                    || code_columns.get(column.at) == Some(&true);
-                !(is_set_apart && expects_code || stop_phrase(cell).is_some())
+                let expects_code = IdentifierFormat::from_name(name) == IdentifierFormat::Phone
+                    || code_columns.get(column.index) == Some(&true);
+                !(is_set_apart && expects_code || cell_stop_phrase(cell).is_some())
             }
-            Meaning::Received => dates::read(&cell.text) != Written::None,
-            Meaning::Kind => filled().count() > 1 && !parse_kinds(&cell.text, &[]).is_empty(),
+            ColumnRole::Received => dates::parse_date(&cell.text) != ParsedDate::Invalid,
+            ColumnRole::RequestType => filled().count() > 1 && !parse_request_types(&cell.text, &[]).is_empty(),
             _ => false,
         };
         if filled().any(is_request_data) {
             return None;
         }
-        if filled().any(|(_, cell)| stop_phrase(cell).is_some()) {
-            return Some(Heading::Certain);
+        if filled().any(|(_, cell)| cell_stop_phrase(cell).is_some()) {
+            return Some(HeadingConfidence::Certain);
         }
         let (_, caption) =
-            filled().find(|(_, cell)| plain(&cell.text).contains(char::is_alphabetic))?;
+            filled().find(|(_, cell)| normalize(&cell.text).contains(char::is_alphabetic))?;
         match filled().count() {
-            1 => (width > 1 || after_gap || has_words(&caption.text)).then_some(Heading::Certain),
-            count => (count <= MAX_HEADING_CELLS).then_some(Heading::Possible),
+            1 => (width > 1 || after_gap || has_words(&caption.text)).then_some(HeadingConfidence::Certain),
+            count => (count <= MAX_HEADING_CELLS).then_some(HeadingConfidence::Possible),
         }
     };
     let mut headings = Vec::new();

@@ -9,7 +9,7 @@ use domicile_rules::deadlines::rules::PrivacyRequestKind;
 use jiff::Timestamp;
 use jiff::civil::Date;
 
-use crate::grid::column_of;
+use crate::grid::parse_column_letters;
 
 /// The order of day and month in numeric dates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub enum DateOrder {
 impl DateOrder {
     /// Returns the value of the `dates` setting for this order.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::DayFirst => "day-first",
             Self::MonthFirst => "month-first",
@@ -34,14 +34,14 @@ impl DateOrder {
 /// Whether to submit rows that are hidden, struck through or otherwise set apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RowAction {
-    File,
-    LeaveOut,
+    Submit,
+    Skip,
 }
 
 /// The expected length of a numeric identifier, from which a spreadsheet application may have
 /// removed leading zeros.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Digits {
+pub enum DigitCount {
     /// Values of any length are used as they are.
     Any,
     /// Shorter values are padded with leading zeros to this length. Longer values are rejected.
@@ -50,7 +50,7 @@ pub enum Digits {
 
 /// The user's settings for an import. They override automatic detection and resolve ambiguities.
 #[derive(Clone, Debug, Default)]
-pub struct Settings {
+pub struct ImportSettings {
     /// The name of the sheet to read from a workbook.
     pub sheet: Option<String>,
     /// The encoding label of a text file, such as `windows-1252`.
@@ -65,25 +65,25 @@ pub struct Settings {
     /// The request type of every row, regardless of the row's content.
     pub kind: Option<PrivacyRequestKind>,
     /// Maps labels in the request type column to request types.
-    pub kinds: Vec<(String, PrivacyRequestKind)>,
+    pub kind_labels: Vec<(String, PrivacyRequestKind)>,
     /// The laws of every row, regardless of the row's content.
     pub laws: Vec<String>,
-    pub dates: Option<DateOrder>,
+    pub date_order: Option<DateOrder>,
     /// The date received for rows that have none.
     pub received: Option<Date>,
-    pub hidden: Option<RowAction>,
+    pub hidden_rows: Option<RowAction>,
     /// The action for each group of rows, by the keys that [`exclusions`](crate::exclusions)
     /// defines.
-    pub rows: Vec<(String, RowAction)>,
+    pub row_groups: Vec<(String, RowAction)>,
     /// The expected length of numeric identifiers, by identifier name.
-    pub digits: Vec<(String, Digits)>,
+    pub digits: Vec<(String, DigitCount)>,
 }
 
-impl Settings {
+impl ImportSettings {
     /// Parses and applies one setting, such as a [`SettingChoice`] that resolves an ambiguity.
     ///
     /// If the value is invalid, the error describes the expected values.
-    pub fn choose(&mut self, setting: &str, value: &str) -> Result<(), String> {
+    pub fn apply(&mut self, setting: &str, value: &str) -> Result<(), String> {
         match setting {
             "sheet" => self.sheet = Some(value.to_owned()),
             "encoding" => self.encoding = Some(value.to_owned()),
@@ -92,20 +92,20 @@ impl Settings {
                 self.header =
                     Some(row.map_err(|_| "expected the number of the header row, such as 3")?);
             }
-            "column" => self.columns.push(pair(value)?),
-            "kind" => match kind(value)? {
-                (Some(word), kind) => self.kinds.push((word, kind)),
+            "column" => self.columns.push(parse_column_mapping(value)?),
+            "kind" => match parse_kind_setting(value)? {
+                (Some(label), kind) => self.kind_labels.push((label, kind)),
                 (None, kind) => self.kind = Some(kind),
             },
             "regime" => self.laws.push(value.to_owned()),
-            "dates" => self.dates = Some(date_order(value)?),
+            "dates" => self.date_order = Some(parse_date_order(value)?),
             "received" => {
                 let day = value.trim().parse();
                 self.received = Some(day.map_err(|_| "expected a date such as 2026-12-31")?);
             }
-            "hidden-rows" => self.hidden = Some(row_action(value)?),
-            "rows" => self.rows.push(parse_row_decision(value)?),
-            "digits" => self.digits.push(digits(value)?),
+            "hidden-rows" => self.hidden_rows = Some(parse_row_action(value)?),
+            "rows" => self.row_groups.push(parse_row_decision(value)?),
+            "digits" => self.digits.push(parse_digit_count(value)?),
             other => return Err(format!("unknown setting \"{other}\"")),
         }
         Ok(())
@@ -114,32 +114,32 @@ impl Settings {
 
 /// Parses the `kind` setting: either a type for every row (`deletion`), or a label and its type
 /// (`Suppression=deletion`).
-pub fn kind(text: &str) -> Result<(Option<String>, PrivacyRequestKind), String> {
-    let (word, name) = match text.rsplit_once('=') {
-        Some((word, name)) => (Some(word.to_owned()), name),
+pub fn parse_kind_setting(text: &str) -> Result<(Option<String>, PrivacyRequestKind), String> {
+    let (label, name) = match text.rsplit_once('=') {
+        Some((label, name)) => (Some(label.to_owned()), name),
         None => (None, text),
     };
     let kinds = [PrivacyRequestKind::Deletion, PrivacyRequestKind::Access, PrivacyRequestKind::Correction, PrivacyRequestKind::OptOut];
     let kind = kinds.into_iter().find(|kind| kind.to_string() == name);
     let kind = kind.ok_or("expected deletion, access, correction or opt-out, or VALUE=TYPE, such as Suppression=deletion")?;
-    Ok((word, kind))
+    Ok((label, kind))
 }
 
 /// Parses a column and its role, such as `E-Mail=email`.
-pub fn pair(text: &str) -> Result<(String, String), String> {
-    let (column, word) = text
+pub fn parse_column_mapping(text: &str) -> Result<(String, String), String> {
+    let (column, role) = text
         .rsplit_once('=')
         .ok_or("expected COLUMN=FIELD, such as \"E-Mail=email\"")?;
-    Ok((column.to_owned(), word.to_owned()))
+    Ok((column.to_owned(), role.to_owned()))
 }
 
 /// Parses an identifier name and its length, such as `customerId=8` or `customerId=any`.
-pub fn digits(text: &str) -> Result<(String, Digits), String> {
-    let (name, digits) = pair(text)?;
+pub fn parse_digit_count(text: &str) -> Result<(String, DigitCount), String> {
+    let (name, digits) = parse_column_mapping(text)?;
     let digits = match digits.as_str() {
-        "any" => Digits::Any,
+        "any" => DigitCount::Any,
         number => match number.parse() {
-            Ok(number @ 1..=40) => Digits::Exactly(number),
+            Ok(number @ 1..=40) => DigitCount::Exactly(number),
             _ => return Err("expected IDENTIFIER=DIGITS with 1 to 40 digits, such as customerId=8, or IDENTIFIER=any".to_owned()),
         },
     };
@@ -147,17 +147,17 @@ pub fn digits(text: &str) -> Result<(String, Digits), String> {
 }
 
 /// Parses `day-first` or `month-first`.
-pub fn date_order(text: &str) -> Result<DateOrder, String> {
+pub fn parse_date_order(text: &str) -> Result<DateOrder, String> {
     let orders = [DateOrder::DayFirst, DateOrder::MonthFirst];
-    let order = orders.into_iter().find(|order| order.word() == text);
+    let order = orders.into_iter().find(|order| order.as_str() == text);
     order.ok_or_else(|| "expected day-first or month-first".to_owned())
 }
 
 /// Parses `file` or `leave-out`.
-pub fn row_action(text: &str) -> Result<RowAction, String> {
+pub fn parse_row_action(text: &str) -> Result<RowAction, String> {
     match text {
-        "file" => Ok(RowAction::File),
-        "leave-out" => Ok(RowAction::LeaveOut),
+        "file" => Ok(RowAction::Submit),
+        "leave-out" => Ok(RowAction::Skip),
         _ => Err("expected file or leave-out".to_owned()),
     }
 }
@@ -165,60 +165,60 @@ pub fn row_action(text: &str) -> Result<RowAction, String> {
 /// Parses the key and action for a group of rows, such as `D:Rejected=leave-out`.
 pub fn parse_row_decision(text: &str) -> Result<(String, RowAction), String> {
     let is_key = |key: &str| match key.split_once(':') {
-        Some((scope, _)) => scope == "below" || column_of(&scope.to_ascii_uppercase()).is_some(),
+        Some((scope, _)) => scope == "below" || parse_column_letters(&scope.to_ascii_uppercase()).is_some(),
         None => key == "struck",
     };
     let (key, action) = text.rsplit_once('=').filter(|(key, _)| is_key(key)).ok_or(
         "expected GROUP=file or GROUP=leave-out, where GROUP is struck, below:ROW or COLUMN:STATUS, such as D:Rejected",
     )?;
-    Ok((key.to_owned(), row_action(action)?))
+    Ok((key.to_owned(), parse_row_action(action)?))
 }
 
 /// The workflow configuration and current time against which rows are validated.
 #[derive(Clone, Debug)]
-pub struct Facts {
+pub struct WorkflowContext {
     /// The names of the workflow's identifiers.
     pub identifiers: Vec<String>,
     /// The laws under which requests may be submitted.
     pub regimes: Vec<Regime>,
     /// The name of each target, with the identifiers that it requires to find a data subject.
-    pub needs: Vec<(String, IdentifierRequirements)>,
+    pub requirements: Vec<(String, IdentifierRequirements)>,
     /// The maximum age of a request's date received.
-    pub days_ago_max: i64,
+    pub max_age_days: i64,
     pub now: Timestamp,
 }
 
 /// A question that the user must answer before any request is submitted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Doubt {
+pub struct Ambiguity {
     /// Describes what is ambiguous, and where.
-    pub what: String,
+    pub message: String,
     /// Alternative settings that would resolve the ambiguity.
-    pub settled_by: Vec<Choice>,
+    pub choices: Vec<SettingChoice>,
 }
 
 /// A setting and value that would resolve an ambiguity.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Choice {
+pub struct SettingChoice {
     pub setting: &'static str,
     pub value: String,
 }
 
-impl Doubt {
+impl Ambiguity {
     /// Creates an ambiguity that is resolved by giving `setting` one of `values`.
     #[must_use]
     pub fn new<V: Into<String>>(
-        what: impl Into<String>,
+        message: impl Into<String>,
         setting: &'static str,
         values: impl IntoIterator<Item = V>,
     ) -> Self {
-        let choice = |value: V| Choice {
+        let choice = |value: V| SettingChoice {
             setting,
             value: value.into(),
         };
         Self {
-            what: what.into(),
-            settled_by: values.into_iter().map(choice).collect(),
+            message: message.into(),
+            choices: values.into_iter().map(choice).collect(),
         }
     }
 }
@@ -228,8 +228,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_choice_is_taken_as_it_is_offered() {
-        let mut settings = Settings::default();
+    fn applies_valid_settings_and_rejects_invalid_ones() {
+        let mut settings = ImportSettings::default();
         for (setting, value) in [
             ("kind", "Suppression=deletion"),
             ("kind", "access"),
@@ -240,17 +240,17 @@ mod tests {
             ("hidden-rows", "leave-out"),
             ("header", "0"),
         ] {
-            assert_eq!(settings.choose(setting, value), Ok(()), "{setting}");
+            assert_eq!(settings.apply(setting, value), Ok(()), "{setting}");
         }
         assert_eq!(settings.kind, Some(PrivacyRequestKind::Access));
-        assert_eq!(settings.kinds, [("Suppression".to_owned(), PrivacyRequestKind::Deletion)]);
+        assert_eq!(settings.kind_labels, [("Suppression".to_owned(), PrivacyRequestKind::Deletion)]);
         assert_eq!(
             settings.digits,
-            [("customerId".to_owned(), Digits::Exactly(8))]
+            [("customerId".to_owned(), DigitCount::Exactly(8))]
         );
         assert_eq!(settings.columns, [("a=b".to_owned(), "email".to_owned())]);
-        assert_eq!(settings.dates, Some(DateOrder::MonthFirst));
-        assert_eq!(settings.hidden, Some(RowAction::LeaveOut));
+        assert_eq!(settings.date_order, Some(DateOrder::MonthFirst));
+        assert_eq!(settings.hidden_rows, Some(RowAction::Skip));
         for (setting, value) in [
             ("kind", "erase"),
             ("digits", "customerId=0"),
@@ -262,7 +262,7 @@ mod tests {
             ("rows", "struck=skip"),
             ("colour", "red"),
         ] {
-            assert!(settings.choose(setting, value).is_err(), "{setting}");
+            assert!(settings.apply(setting, value).is_err(), "{setting}");
         }
     }
 }

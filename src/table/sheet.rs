@@ -3,22 +3,22 @@
 
 use csv::Writer;
 
-use crate::results::guarded;
+use crate::results::escape_formula;
 
 /// The byte order mark that must start an export, so that spreadsheet applications detect UTF-8.
-pub const MARK: &str = "\u{feff}";
+pub const UTF8_BOM: &str = "\u{feff}";
 
 /// Encodes rows as CSV. Fails if the rows differ in length.
-pub fn rows<R>(rows: impl IntoIterator<Item = R>) -> Result<String, csv::Error>
+pub fn encode_rows<R>(rows: impl IntoIterator<Item = R>) -> Result<String, csv::Error>
 where
     R: IntoIterator<Item = String>,
 {
     let mut writer = Writer::from_writer(Vec::new());
     for row in rows {
-        writer.write_record(row.into_iter().map(|cell| guarded(&cell)))?;
+        writer.write_record(row.into_iter().map(|cell| escape_formula(&cell)))?;
     }
-    let written = writer.into_inner().map_err(|e| e.into_error())?;
-    Ok(String::from_utf8_lossy(&written).into_owned())
+    let bytes = writer.into_inner().map_err(|e| e.into_error())?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 #[cfg(test)]
@@ -26,8 +26,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cell_is_text_whatever_it_begins_with() {
+    fn escapes_formulas_and_quotes_separators() {
         let row = ["a, b", "=1+1", "12.5", "-"].map(str::to_owned);
-        assert_eq!(rows([row]).unwrap(), "\"a, b\",'=1+1,12.5,-\n");
+        assert_eq!(encode_rows([row]).unwrap(), "\"a, b\",'=1+1,12.5,-\n");
     }
 }

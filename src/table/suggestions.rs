@@ -6,23 +6,23 @@
 use jiff::ToSpan as _;
 use jiff::civil::Date;
 
-use crate::columns::{Column, Meaning};
-use crate::dates::{self, Received, Written};
-use crate::grid::{Cell, Row, letters};
-use crate::kinds::parse_kinds;
-use crate::settings::{Choice, DateOrder};
-use crate::words::{is_email, plain};
+use crate::columns::{Column, ColumnRole};
+use crate::dates::{self, ReceiptTime, ParsedDate};
+use crate::grid::{Cell, Row, column_letters};
+use crate::kinds::parse_request_types;
+use crate::settings::{SettingChoice, DateOrder};
+use crate::words::{is_email_identifier, normalize};
 
 /// The number of rows that are inspected.
 const SAMPLE_ROWS: usize = 200;
 /// Parts of column names that refer to a party other than the data subject.
-const THIRD_PARTIES: &str = "agent assignee assigned owner handler handled analyst approver reviewer representative lawyer attorney \
+const THIRD_PARTY_NAMES: &str = "agent assignee assigned owner handler handled analyst approver reviewer representative lawyer attorney \
      parent guardian createdby submittedby bearbeiter vertreter bevollmachtigt";
 /// Parts of column names that refer to the request's own number, or to a remark.
-const OTHER_TEXTS: &str =
+const NON_IDENTIFIER_NAMES: &str =
     "ticket case request reference result reason note comment remark vorgang notiz bemerkung";
 /// Parts of column names that refer to a date other than the date of receipt.
-const OTHER_DATES: &str =
+const OTHER_DATE_NAMES: &str =
     "due deadline closed complet resolved updated modified birth dob frist erledigt geburt";
 
 /// Returns the unused columns that may hold an identifier.
@@ -31,19 +31,19 @@ pub(crate) fn identifier_columns<'c>(
     columns: &'c [Column],
     identifier: &str,
 ) -> Vec<&'c Column> {
-    let mut found = if is_email(identifier) {
-        matching(rows, columns, "", |cell| cell.text.contains('@'))
+    let mut candidates = if is_email_identifier(identifier) {
+        matching_columns(rows, columns, "", |cell| cell.text.contains('@'))
     } else {
-        matching(rows, columns, OTHER_TEXTS, |cell| {
+        matching_columns(rows, columns, NON_IDENTIFIER_NAMES, |cell| {
             // A plain number is more likely a customer number than a date serial.
             let is_number = cell.text.trim().bytes().all(|b| b.is_ascii_digit());
             !cell.text.contains('@')
-                && (is_number || dates::read(&cell.text) == Written::None)
-                && parse_kinds(&cell.text, &[]).is_empty()
+                && (is_number || dates::parse_date(&cell.text) == ParsedDate::Invalid)
+                && parse_request_types(&cell.text, &[]).is_empty()
         })
     };
-    found.retain(|column| !is_named(column, THIRD_PARTIES) && !numbers_rows(rows, column));
-    found
+    candidates.retain(|column| !name_contains_any(column, THIRD_PARTY_NAMES) && !is_row_counter(rows, column));
+    candidates
 }
 
 /// Returns the unused columns that may hold the date of receipt.
@@ -53,36 +53,36 @@ pub(crate) fn date_columns<'c>(
     today: Date,
 ) -> Vec<&'c Column> {
     let recent = today.saturating_sub(2.years())..=today.saturating_add(1.day());
-    matching(rows, columns, OTHER_DATES, |cell| {
-        match dates::read(&cell.text) {
-            Written::Clear(Received::On(day)) => recent.contains(&day),
-            Written::Clear(Received::At(_)) => true,
-            Written::Numbers {
+    matching_columns(rows, columns, OTHER_DATE_NAMES, |cell| {
+        match dates::parse_date(&cell.text) {
+            ParsedDate::Unambiguous(ReceiptTime::Date(day)) => recent.contains(&day),
+            ParsedDate::Unambiguous(ReceiptTime::Timestamp(_)) => true,
+            ParsedDate::Ambiguous {
                 first,
                 second,
                 year,
                 ..
             } => [DateOrder::DayFirst, DateOrder::MonthFirst]
                 .into_iter()
-                .filter_map(|order| dates::day(first, second, year, order))
+                .filter_map(|order| dates::resolve_date(first, second, year, order))
                 .any(|day| recent.contains(&day)),
-            Written::None => false,
+            ParsedDate::Invalid => false,
         }
     })
 }
 
 /// Returns the unused columns that may hold the request type.
-pub(crate) fn kind_columns<'c>(rows: &[&Row], columns: &'c [Column]) -> Vec<&'c Column> {
-    matching(rows, columns, "", |cell| {
-        !cell.text.contains('@') && !parse_kinds(&cell.text, &[]).is_empty()
+pub(crate) fn request_type_columns<'c>(rows: &[&Row], columns: &'c [Column]) -> Vec<&'c Column> {
+    matching_columns(rows, columns, "", |cell| {
+        !cell.text.contains('@') && !parse_request_types(&cell.text, &[]).is_empty()
     })
 }
 
 /// Returns one choice per column that assigns `role` to it.
-pub(crate) fn column_choices(columns: &[&Column], meaning: &str) -> Vec<Choice> {
-    let choices = columns.iter().map(|column| Choice {
+pub(crate) fn column_choices(columns: &[&Column], role: &str) -> Vec<SettingChoice> {
+    let choices = columns.iter().map(|column| SettingChoice {
         setting: "column",
-        value: format!("{}={meaning}", letters(column.at)),
+        value: format!("{}={role}", column_letters(column.index)),
     });
     choices.collect()
 }
@@ -102,7 +102,7 @@ pub(crate) fn list_candidates(columns: &[&Column]) -> String {
 
 /// Returns the unused columns in which at least half of the values fit, except those whose name
 /// contains one of `excluded_names`.
-fn matching<'c>(
+fn matching_columns<'c>(
     rows: &[&Row],
     columns: &'c [Column],
     excluded_names: &str,
@@ -112,19 +112,19 @@ fn matching<'c>(
         let cells = rows
             .iter()
             .take(SAMPLE_ROWS)
-            .filter_map(|row| row.cell(column.at));
+            .filter_map(|row| row.cell(column.index));
         let (fitting, others): (Vec<_>, Vec<_>) = cells.partition(|cell| fits(cell));
         !fitting.is_empty() && fitting.len() >= others.len()
     };
-    let unused = columns.iter().filter(|c| c.meaning == Meaning::Unused);
+    let unused = columns.iter().filter(|c| c.role == ColumnRole::Unused);
     unused
-        .filter(|c| !is_named(c, excluded_names))
+        .filter(|c| !name_contains_any(c, excluded_names))
         .filter(mostly_fits)
         .collect()
 }
 
-fn is_named(column: &Column, parts: &str) -> bool {
-    let name = plain(column.name.as_deref().unwrap_or_default());
+fn name_contains_any(column: &Column, parts: &str) -> bool {
+    let name = normalize(column.name.as_deref().unwrap_or_default());
     parts
         .split_ascii_whitespace()
         .any(|part| name.contains(part))
@@ -132,11 +132,11 @@ fn is_named(column: &Column, parts: &str) -> bool {
 
 /// Returns whether a column counts 1, 2, 3. Used as customer numbers, these values would select
 /// unrelated customers.
-fn numbers_rows(rows: &[&Row], column: &Column) -> bool {
+fn is_row_counter(rows: &[&Row], column: &Column) -> bool {
     let cells = rows
         .iter()
         .take(SAMPLE_ROWS)
-        .filter_map(|row| row.cell(column.at));
+        .filter_map(|row| row.cell(column.index));
     cells
         .zip(1_usize..)
         .all(|(cell, n)| cell.text.trim().parse() == Ok(n))

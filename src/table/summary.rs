@@ -4,65 +4,65 @@
 
 use std::collections::BTreeMap;
 
-use crate::Understood;
+use crate::ParsedSpreadsheet;
 use crate::columns::Column;
-use crate::dates::Received;
-use crate::requests::Request;
-use crate::rows::Fate;
+use crate::dates::ReceiptTime;
+use crate::requests::ImportedRequest;
+use crate::rows::RowDisposition;
 
 /// Rows that cannot be submitted for the same reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refused<'u> {
+pub struct InvalidRows<'u> {
     /// The offending column, if the error concerns a single column.
     pub column: Option<&'u Column>,
-    pub why: &'u str,
+    pub reason: &'u str,
     /// One-based row numbers.
     pub rows: Vec<u32>,
 }
 
 /// The counts that are shown before an import is confirmed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Summary<'u> {
+pub struct ImportSummary<'u> {
     /// The number of requests to submit, by request type.
-    pub kinds: BTreeMap<String, usize>,
+    pub requests_by_type: BTreeMap<String, usize>,
     /// The number of requests that repeat an earlier row.
-    pub same: usize,
+    pub duplicates: usize,
     /// The number of rows that are headings or repeated headers, or that the user excluded.
-    pub passed: usize,
-    pub refused: Vec<Refused<'u>>,
+    pub skipped: usize,
+    pub invalid: Vec<InvalidRows<'u>>,
     /// The earliest and latest date received, as `YYYY-MM-DD`.
-    pub days: Option<(String, String)>,
+    pub date_range: Option<(String, String)>,
 }
 
-impl Summary<'_> {
+impl ImportSummary<'_> {
     /// Returns the number of requests to submit.
     #[must_use]
-    pub fn to_file(&self) -> usize {
-        self.kinds.values().sum()
+    pub fn request_count(&self) -> usize {
+        self.requests_by_type.values().sum()
     }
 
     /// Returns the number of rows that cannot be submitted.
     #[must_use]
-    pub fn not_filed(&self) -> usize {
-        self.refused.iter().map(|refused| refused.rows.len()).sum()
+    pub fn invalid_count(&self) -> usize {
+        self.invalid.iter().map(|group| group.rows.len()).sum()
     }
 }
 
-impl Understood {
+impl ParsedSpreadsheet {
     /// Returns the number of non-empty rows below the header.
     #[must_use]
     pub fn row_count(&self) -> usize {
         self.rows
-            .chunk_by(|(one, _), (other, _)| one == other)
+            .chunk_by(|(left, _), (right, _)| left == right)
             .count()
     }
 
     /// Returns the requests to submit, each with its row number.
     #[must_use]
-    pub fn requests(&self) -> Vec<(u32, &Request)> {
+    pub fn requests(&self) -> Vec<(u32, &ImportedRequest)> {
         let rows = self.rows.iter();
-        let requests = rows.filter_map(|(row, fate)| match fate {
-            Fate::File(request) => Some((*row, request)),
+        let requests = rows.filter_map(|(row, disposition)| match disposition {
+            RowDisposition::Submit(request) => Some((*row, request)),
             _ => None,
         });
         requests.collect()
@@ -70,35 +70,35 @@ impl Understood {
 
     /// Counts the rows by disposition.
     #[must_use]
-    pub fn summary(&self) -> Summary<'_> {
-        let mut summary = Summary::default();
+    pub fn summary(&self) -> ImportSummary<'_> {
+        let mut summary = ImportSummary::default();
         let mut reasons: BTreeMap<(Option<usize>, &str), Vec<u32>> = BTreeMap::new();
         let (mut first, mut last) = (None, None);
-        for (row, fate) in &self.rows {
-            match fate {
-                Fate::File(request) => {
-                    *summary.kinds.entry(request.kind.to_string()).or_default() += 1;
+        for (row, disposition) in &self.rows {
+            match disposition {
+                RowDisposition::Submit(request) => {
+                    *summary.requests_by_type.entry(request.kind.to_string()).or_default() += 1;
                     let day = Some(match request.received {
-                        Received::On(day) => day.to_string(),
-                        Received::At(moment) => moment.strftime("%Y-%m-%d").to_string(),
+                        ReceiptTime::Date(day) => day.to_string(),
+                        ReceiptTime::Timestamp(timestamp) => timestamp.strftime("%Y-%m-%d").to_string(),
                     });
                     if first.is_none() || day < first {
                         first.clone_from(&day);
                     }
                     last = last.max(day);
                 }
-                Fate::SameAs(..) => summary.same += 1,
-                Fate::Passed(_) => summary.passed += 1,
-                Fate::Not(column, why) => reasons.entry((*column, why)).or_default().push(*row),
+                RowDisposition::Duplicate(..) => summary.duplicates += 1,
+                RowDisposition::Skipped(_) => summary.skipped += 1,
+                RowDisposition::Invalid(column, reason) => reasons.entry((*column, reason)).or_default().push(*row),
             }
         }
-        summary.days = first.zip(last);
-        let refused = reasons.into_iter().map(|((column, why), rows)| Refused {
-            column: column.and_then(|at| self.columns.get(at)),
-            why,
+        summary.date_range = first.zip(last);
+        let invalid = reasons.into_iter().map(|((column, reason), rows)| InvalidRows {
+            column: column.and_then(|index| self.columns.get(index)),
+            reason,
             rows,
         });
-        summary.refused = refused.collect();
+        summary.invalid = invalid.collect();
         summary
     }
 }

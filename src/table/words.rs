@@ -10,25 +10,25 @@ use unicode_normalization::UnicodeNormalization as _;
 /// Normalizes text for comparison: keeps only letters and digits, removes accents and converts to
 /// lowercase.
 #[must_use]
-pub fn plain(text: &str) -> String {
+pub fn normalize(text: &str) -> String {
     let letters = text.nfkd().flat_map(char::to_lowercase);
-    let mut plain = String::new();
+    let mut normalized = String::new();
     for c in letters.filter(|c| c.is_alphanumeric()) {
         match c {
-            'ß' => plain.push_str("ss"),
-            'æ' => plain.push_str("ae"),
-            'ø' => plain.push('o'),
-            'ł' => plain.push('l'),
-            'ı' => plain.push('i'),
-            other => plain.push(other),
+            'ß' => normalized.push_str("ss"),
+            'æ' => normalized.push_str("ae"),
+            'ø' => normalized.push('o'),
+            'ł' => normalized.push('l'),
+            'ı' => normalized.push('i'),
+            other => normalized.push(other),
         }
     }
-    plain
+    normalized
 }
 
 /// Groups of identifier names that are equivalent, so that a column matches whichever name the
 /// workflow uses.
-const IDENTIFIERS: [&str; 5] = [
+const IDENTIFIER_SYNONYMS: [&str; 5] = [
     // Email addresses.
     "email emails mail emailaddress emailaddresses mailaddress emailid customeremail useremail consumeremail consumeremailaddress \
      customeremailaddress subjectemail datasubjectemail datasubjectemailaddress clientemail emailadresse mailadresse \
@@ -55,7 +55,7 @@ const IDENTIFIERS: [&str; 5] = [
 ];
 
 /// Names of a column with the date received.
-const RECEIVED: &str = "received receivedat receivedon receiveddate datereceived dateofreceipt receiptdate requestdate daterequested \
+const RECEIVED_NAMES: &str = "received receivedat receivedon receiveddate datereceived dateofreceipt receiptdate requestdate daterequested \
      dateofrequest requestedat requestedon submitted submittedat submittedon submissiondate timestamp zeitstempel eingang \
      eingangsdatum eingangam eingegangen eingegangenam antragsdatum anfragedatum datederception datedereception recule \
      datedelademande datededemande horodateur fechaderecepcion fecharecepcion fechadesolicitud fechadelasolicitud recibido \
@@ -64,33 +64,33 @@ const RECEIVED: &str = "received receivedat receivedon receiveddate datereceived
      dataotrzymania modtaget mottatt mottagen vastaanotettu 受付日 受領日 收到日期 接收日期 접수일 датаполучения";
 /// Generic names of a date column, which is used as the date received if no column has a more
 /// specific name.
-const DATE: &str = "date day datum tag fecha data dato pvm 日付 日期 날짜 дата";
+const DATE_NAMES: &str = "date day datum tag fecha data dato pvm 日付 日期 날짜 дата";
 /// Names of a column with the request type.
-const KIND: &str = "kind request requesttype typeofrequest requestkind type right action art artderanfrage artdesantrags antrag antragsart \
+const REQUEST_TYPE_NAMES: &str = "kind request requesttype typeofrequest requestkind type right action art artderanfrage artdesantrags antrag antragsart \
      anliegen anfrage anfragetyp typ betroffenenrecht recht demande typededemande typedelademande droit solicitud tipo \
      tipodesolicitud derecho richiesta tipodirichiesta tiporichiesta diritto verzoek soortverzoek typeverzoek pedido \
      tipodepedido tipodesolicitacao direito rodzajzadania typzadania wniosek 請求の種類 種類 请求类型 类型 요청유형 типзапроса";
 /// Names of a column with the applicable law.
-const LAW: &str = "law laws regime regimes regulation legislation jurisdiction gesetz gesetze loi reglement ley normativa legge normativaapplicabile \
+const LAW_NAMES: &str = "law laws regime regimes regulation legislation jurisdiction gesetz gesetze loi reglement ley normativa legge normativaapplicabile \
      wet lei ustawa 法律 法規 закон";
 
 /// Names of a column with the data subject's own text. Names for staff notes are deliberately
 /// omitted.
-const MESSAGE: &str = "message messagetext consumermessage customermessage requestdetails requesttext nachricht mensaje messaggio mensagem";
+const MESSAGE_NAMES: &str = "message messagetext consumermessage customermessage requestdetails requesttext nachricht mensaje messaggio mensagem";
 /// Names of a column with the processing status in a request tracker.
-const STATUS: &str = "status stage requeststatus requeststage requeststate ticketstatus casestatus currentstatus progress outcome \
+const STATUS_NAMES: &str = "status stage requeststatus requeststage requeststate ticketstatus casestatus currentstatus progress outcome \
      decision resolution disposition verified verification verificationstatus identityverified idverified approved approval \
      approvalstatus legalhold hold onhold withdrawn rejected completed done bearbeitungsstand bearbeitungsstatus erledigt statut \
      estatus stato";
 
 /// The content that a column's name suggests, other than an identifier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Topic {
+pub enum ColumnTopic {
     /// The date on which the request was received.
     Received,
     /// A generic date, which may be the date received.
     Date,
-    Kind,
+    RequestType,
     Law,
     /// The data subject's own text.
     Message,
@@ -99,61 +99,61 @@ pub enum Topic {
 }
 
 /// The name lists in normalized form, computed once because many cells are compared with them.
-struct Lists {
+struct NormalizedNames {
     identifiers: Vec<HashSet<String>>,
-    topics: [(HashSet<String>, Topic); 6],
+    topics: [(HashSet<String>, ColumnTopic); 6],
 }
 
-static LISTS: LazyLock<Lists> = LazyLock::new(|| {
-    let set = |list: &str| list.split_ascii_whitespace().map(plain).collect();
-    Lists {
-        identifiers: IDENTIFIERS.iter().map(|list| set(list)).collect(),
+static NORMALIZED_NAMES: LazyLock<NormalizedNames> = LazyLock::new(|| {
+    let set = |list: &str| list.split_ascii_whitespace().map(normalize).collect();
+    NormalizedNames {
+        identifiers: IDENTIFIER_SYNONYMS.iter().map(|list| set(list)).collect(),
         topics: [
-            (set(RECEIVED), Topic::Received),
-            (set(DATE), Topic::Date),
-            (set(KIND), Topic::Kind),
-            (set(LAW), Topic::Law),
-            (set(MESSAGE), Topic::Message),
-            (set(STATUS), Topic::Status),
+            (set(RECEIVED_NAMES), ColumnTopic::Received),
+            (set(DATE_NAMES), ColumnTopic::Date),
+            (set(REQUEST_TYPE_NAMES), ColumnTopic::RequestType),
+            (set(LAW_NAMES), ColumnTopic::Law),
+            (set(MESSAGE_NAMES), ColumnTopic::Message),
+            (set(STATUS_NAMES), ColumnTopic::Status),
         ],
     }
 });
 
 /// Returns the topic that a column name suggests.
 #[must_use]
-pub fn topic(name: &str) -> Option<Topic> {
-    let name = plain(name);
-    let mut lists = LISTS.topics.iter();
+pub fn column_topic(name: &str) -> Option<ColumnTopic> {
+    let name = normalize(name);
+    let mut lists = NORMALIZED_NAMES.topics.iter();
     let found = lists.find(|(list, _)| list.contains(&name));
     found.map(|(_, topic)| *topic)
 }
 
 /// Returns whether two names refer to the same identifier.
 #[must_use]
-pub fn same_identifier(one: &str, other: &str) -> bool {
-    let (one, other) = (plain(one), plain(other));
-    let mut lists = LISTS.identifiers.iter();
-    (one == other && !one.is_empty())
-        || lists.any(|list| list.contains(&one) && list.contains(&other))
+pub fn is_same_identifier(left: &str, right: &str) -> bool {
+    let (left, right) = (normalize(left), normalize(right));
+    let mut lists = NORMALIZED_NAMES.identifiers.iter();
+    (left == right && !left.is_empty())
+        || lists.any(|list| list.contains(&left) && list.contains(&right))
 }
 
 /// The syntax of an identifier's values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Writing {
-    Address,
-    Telephone,
+pub enum IdentifierFormat {
+    Email,
+    Phone,
     /// A number or any other text.
     Other,
 }
 
-impl Writing {
+impl IdentifierFormat {
     /// Infers the format from the identifier's name.
     #[must_use]
-    pub fn of(identifier: &str) -> Self {
-        if is_email(identifier) {
-            Self::Address
-        } else if same_identifier(identifier, "phone") {
-            Self::Telephone
+    pub fn from_name(identifier: &str) -> Self {
+        if is_email_identifier(identifier) {
+            Self::Email
+        } else if is_same_identifier(identifier, "phone") {
+            Self::Phone
         } else {
             Self::Other
         }
@@ -162,8 +162,8 @@ impl Writing {
 
 /// Returns whether the identifier with this name holds email addresses.
 #[must_use]
-pub fn is_email(identifier: &str) -> bool {
-    same_identifier(identifier, "email")
+pub fn is_email_identifier(identifier: &str) -> bool {
+    is_same_identifier(identifier, "email")
 }
 
 #[cfg(test)]
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_known_however_it_is_written() {
+    fn recognizes_column_names_in_any_spelling() {
         for name in [
             "E-Mail",
             " e mail ",
@@ -179,7 +179,7 @@ mod tests {
             "Ｅｍａｉｌ",
             "メールアドレス",
         ] {
-            assert!(same_identifier(name, "email"), "{name}");
+            assert!(is_same_identifier(name, "email"), "{name}");
         }
         for name in [
             "Customer ID",
@@ -188,13 +188,13 @@ mod tests {
             "N° client",
             "Número de cliente",
         ] {
-            assert!(same_identifier(name, "customerId"), "{name}");
+            assert!(is_same_identifier(name, "customerId"), "{name}");
         }
-        assert!(!same_identifier("E-Mail", "customerId"));
-        assert!(!same_identifier("", "-"));
-        assert_eq!(topic("Eingegangen am"), Some(Topic::Received));
-        assert_eq!(topic("Date de réception"), Some(Topic::Received));
-        assert_eq!(topic("Request type"), Some(Topic::Kind));
-        assert_eq!(topic("Geburtsdatum"), None);
+        assert!(!is_same_identifier("E-Mail", "customerId"));
+        assert!(!is_same_identifier("", "-"));
+        assert_eq!(column_topic("Eingegangen am"), Some(ColumnTopic::Received));
+        assert_eq!(column_topic("Date de réception"), Some(ColumnTopic::Received));
+        assert_eq!(column_topic("Request type"), Some(ColumnTopic::RequestType));
+        assert_eq!(column_topic("Geburtsdatum"), None);
     }
 }

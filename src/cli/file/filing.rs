@@ -14,8 +14,8 @@ use tokio_util::sync::CancellationToken;
 use crate::cli::gateway_session::{GatewaySession, TOKEN_SECONDS};
 use domicile_api::rights_workflow::Regime;
 use domicile_rights::gateway::api::MAX_BULK_REQUESTS;
-use domicile_table::requests::Request;
-use domicile_table::results::{Outcome, Submissions};
+use domicile_table::requests::ImportedRequest;
+use domicile_table::results::{RowOutcome, SubmissionOutcomes};
 
 /// Maximum size of a batch. The gateway accepts bodies of up to 4 MiB.
 const BULK_BYTES: usize = 3 << 20;
@@ -52,14 +52,14 @@ pub struct Terms<'t> {
 #[derive(Debug, Default)]
 pub struct Filed {
     /// The gateway's response to each request that was sent.
-    pub outcomes: Submissions,
+    pub outcomes: SubmissionOutcomes,
     /// The error that ended the import before all requests were sent.
     pub stopped: Option<String>,
 }
 
 /// Submits `requests` in batches through `send`, and stops at the first batch that fails.
 pub async fn file(
-    requests: &[(u32, &Request)],
+    requests: &[(u32, &ImportedRequest)],
     terms: &Terms<'_>,
     send: impl AsyncFn(&Value) -> anyhow::Result<Answer>,
     stop: &CancellationToken,
@@ -95,13 +95,13 @@ pub async fn file(
 
 /// Builds the body for as many of the remaining requests as fit in a batch, and returns it with
 /// their number.
-fn bulk(left: &[(u32, &Request)], terms: &Terms<'_>) -> (Value, usize) {
+fn bulk(left: &[(u32, &ImportedRequest)], terms: &Terms<'_>) -> (Value, usize) {
     let now = jiff::Timestamp::now();
     let (mut all, mut bytes) = (Vec::new(), 0);
     for (_, request) in left.iter().take(MAX_BULK_REQUESTS) {
         let item = json!({
-            "request": request.body(terms.channel, terms.laws, now),
-            "idempotencyKey": request.key(),
+            "request": request.to_gateway_body(terms.channel, terms.laws, now),
+            "idempotencyKey": request.idempotency_key(),
         });
         bytes += item.to_string().len() + 1;
         if bytes > BULK_BYTES && !all.is_empty() {
@@ -154,11 +154,11 @@ async fn patiently(
 }
 
 /// Converts the gateway's result for one request into the row's entry in the results file.
-fn outcome(result: &Value) -> Outcome {
+fn outcome(result: &Value) -> RowOutcome {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let reference = text(&result["id"]);
     match result["status"].as_u64() {
-        Some(201) => Outcome {
+        Some(201) => RowOutcome {
             reference,
             result: "filed".to_owned(),
             reason: if result["awaitingApproval"] == true {
@@ -167,12 +167,12 @@ fn outcome(result: &Value) -> Outcome {
                 String::new()
             },
         },
-        Some(200) => Outcome {
+        Some(200) => RowOutcome {
             reference,
             result: "filed before".to_owned(),
             reason: String::new(),
         },
-        status => Outcome {
+        status => RowOutcome {
             reference,
             result: "not filed".to_owned(),
             reason: match status {

@@ -4,17 +4,17 @@ use std::path::Path;
 
 use super::filing::Filed;
 use crate::cli::requests::page::Page;
-use domicile_table::Understood;
-use domicile_table::columns::Meaning;
-use domicile_table::rows::Fate;
-use domicile_table::settings::Doubt;
-use domicile_table::summary::Summary;
+use domicile_table::ParsedSpreadsheet;
+use domicile_table::columns::ColumnRole;
+use domicile_table::rows::RowDisposition;
+use domicile_table::settings::Ambiguity;
+use domicile_table::summary::ImportSummary;
 
 /// Maximum number of distinct errors in the preview. The results file lists all of them.
 const REASONS: usize = 20;
 
 /// Formats an ambiguity with the flags that resolve it.
-pub fn doubt(doubt: &Doubt) -> String {
+pub fn doubt(doubt: &Ambiguity) -> String {
     let quoted = |value: &str| {
         let plain = |b: u8| b.is_ascii_alphanumeric() || b"-_=.:".contains(&b);
         if value.bytes().all(plain) {
@@ -24,22 +24,22 @@ pub fn doubt(doubt: &Doubt) -> String {
             format!("'{}'", value.replace('\'', "'\\''"))
         }
     };
-    let choices = doubt.settled_by.iter().take(8);
+    let choices = doubt.choices.iter().take(8);
     let choices: Vec<String> = choices
         .map(|c| format!("--{} {}", c.setting, quoted(&c.value)))
         .collect();
     match choices.as_slice() {
-        [] => doubt.what.clone(),
-        [one] => format!("{}\n    add {one}", doubt.what),
-        several => format!("{}\n    add one of: {}", doubt.what, several.join(", ")),
+        [] => doubt.message.clone(),
+        [one] => format!("{}\n    add {one}", doubt.message),
+        several => format!("{}\n    add one of: {}", doubt.message, several.join(", ")),
     }
 }
 
 /// Renders the preview: the column mapping, row counts, samples and ambiguities.
-pub fn render(file: &str, understood: &Understood, with_samples: bool) -> String {
+pub fn render(file: &str, understood: &ParsedSpreadsheet, with_samples: bool) -> String {
     let summary = understood.summary();
     let mut page = Page::default();
-    page.line(format!("{file}: {}", understood.read_as.join(", ")));
+    page.line(format!("{file}: {}", understood.format_details.join(", ")));
     let rows = match understood.row_count() {
         1 => "1 row".to_owned(),
         many => format!("{many} rows"),
@@ -50,24 +50,24 @@ pub fn render(file: &str, understood: &Understood, with_samples: bool) -> String
     });
     page.line("");
     for column in &understood.columns {
-        let says = match &column.meaning {
-            Meaning::Identifier(name) => name.clone(),
-            Meaning::Kind => "request type".to_owned(),
-            Meaning::Law => "privacy law".to_owned(),
-            Meaning::Received => match &summary.days {
+        let says = match &column.role {
+            ColumnRole::Identifier(name) => name.clone(),
+            ColumnRole::RequestType => "request type".to_owned(),
+            ColumnRole::Law => "privacy law".to_owned(),
+            ColumnRole::Received => match &summary.date_range {
                 Some((first, last)) => format!("date of receipt, from {first} to {last}"),
                 None => "date of receipt".to_owned(),
             },
-            Meaning::Message => "message".to_owned(),
-            Meaning::Status => "status".to_owned(),
-            Meaning::Unused if column.name.is_none() => continue,
-            Meaning::Unused => "not used".to_owned(),
+            ColumnRole::Message => "message".to_owned(),
+            ColumnRole::Status => "status".to_owned(),
+            ColumnRole::Unused if column.name.is_none() => continue,
+            ColumnRole::Unused => "not used".to_owned(),
         };
         page.line(format!("  {:<32} {says}", column.title()));
     }
     page.line("");
     let kinds: Vec<String> = summary
-        .kinds
+        .requests_by_type
         .iter()
         .map(|(kind, n)| format!("{n} {kind}"))
         .collect();
@@ -79,16 +79,16 @@ pub fn render(file: &str, understood: &Understood, with_samples: bool) -> String
             kinds.join(", ")
         }
     ));
-    if summary.same > 0 {
+    if summary.duplicates > 0 {
         page.line(format!(
             "  duplicates      {} (each request is submitted once)",
-            summary.same
+            summary.duplicates
         ));
     }
-    if summary.passed > 0 {
+    if summary.skipped > 0 {
         page.line(format!(
             "  skipped         {} (headings, repeated headers and rows that you excluded)",
-            summary.passed
+            summary.skipped
         ));
     }
     refused(&mut page, &summary);
@@ -100,11 +100,11 @@ pub fn render(file: &str, understood: &Understood, with_samples: bool) -> String
             page.line(format!("    row {}: {}", sample.row, sample.text));
         }
     }
-    if !understood.doubts.is_empty() {
+    if !understood.ambiguities.is_empty() {
         page.line("");
         page.line("  Ambiguities to resolve:");
     }
-    for one in &understood.doubts {
+    for one in &understood.ambiguities {
         for line in format!("- {}", doubt(one)).lines() {
             page.line(format!("  {line}"));
         }
@@ -113,13 +113,13 @@ pub fn render(file: &str, understood: &Understood, with_samples: bool) -> String
 }
 
 /// Lists the invalid rows, grouped by error.
-fn refused(page: &mut Page, summary: &Summary<'_>) {
-    let all = summary.not_filed();
+fn refused(page: &mut Page, summary: &ImportSummary<'_>) {
+    let all = summary.invalid_count();
     if all == 0 {
         return;
     }
     page.line(format!("  invalid         {all}"));
-    for refused in summary.refused.iter().take(REASONS) {
+    for refused in summary.invalid.iter().take(REASONS) {
         let rows = &refused.rows;
         let some: Vec<String> = rows.iter().take(5).map(u32::to_string).collect();
         let more = match rows.len().saturating_sub(5) {
@@ -132,10 +132,10 @@ fn refused(page: &mut Page, summary: &Summary<'_>) {
         page.line(format!(
             "    {word} {}{more}{place}: {}",
             some.join(", "),
-            refused.why
+            refused.reason
         ));
     }
-    if summary.refused.len() > REASONS {
+    if summary.invalid.len() > REASONS {
         page.line("    … and more; the results file lists all of them");
     }
 }
@@ -150,7 +150,7 @@ pub struct Totals {
 }
 
 impl Totals {
-    pub fn of(understood: &Understood, filed: &Filed) -> Self {
+    pub fn of(understood: &ParsedSpreadsheet, filed: &Filed) -> Self {
         let count = |result: &str| {
             filed
                 .outcomes
@@ -162,7 +162,7 @@ impl Totals {
         let meant = understood
             .rows
             .iter()
-            .filter(|(_, fate)| matches!(fate, Fate::File(_) | Fate::Not(..)));
+            .filter(|(_, fate)| matches!(fate, RowDisposition::Submit(_) | RowDisposition::Invalid(..)));
         let awaiting = filed
             .outcomes
             .values()
@@ -177,7 +177,7 @@ impl Totals {
 }
 
 /// Returns the summary of a submission, and whether all rows were submitted.
-pub fn ended(understood: &Understood, filed: &Filed, place: &Path) -> (String, bool) {
+pub fn ended(understood: &ParsedSpreadsheet, filed: &Filed, place: &Path) -> (String, bool) {
     let totals = Totals::of(understood, filed);
     let mut text = format!("\n{} submitted", totals.submitted);
     if totals.awaiting_approval > 0 {

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 
 use clap::Parser as _;
-use domicile_table::Understood;
+use domicile_table::ParsedSpreadsheet;
 use serde_json::{Value, json};
 
 use super::filing::{Answer, Terms};
@@ -20,19 +20,19 @@ fn args(more: &[&str]) -> Result<FileArgs, clap::Error> {
     Line::try_parse_from(line).map(|line| line.args)
 }
 
-fn facts() -> Facts {
-    Facts {
+fn facts() -> WorkflowContext {
+    WorkflowContext {
         identifiers: vec!["customerId".to_owned(), "email".to_owned()],
         regimes: Vec::new(),
-        needs: Vec::new(),
-        days_ago_max: 90,
+        requirements: Vec::new(),
+        max_age_days: 90,
         now: "2026-12-24T10:00:00Z".parse().unwrap(),
     }
 }
 
-fn understood(text: &str, more: &[&str]) -> Understood {
+fn understood(text: &str, more: &[&str]) -> ParsedSpreadsheet {
     let settings = args(more).unwrap().settings();
-    understand(text.as_bytes(), &settings, &facts()).unwrap_or_else(|e| panic!("{e}"))
+    parse_spreadsheet(text.as_bytes(), &settings, &facts()).unwrap_or_else(|e| panic!("{e}"))
 }
 
 #[test]
@@ -120,10 +120,10 @@ fn options_say_what_a_person_has_decided() {
     ];
     let settings = args(&all).unwrap().settings();
     assert_eq!(settings.kind, Some(PrivacyRequestKind::Access));
-    assert_eq!(settings.kinds, [("Suppression".to_owned(), PrivacyRequestKind::Deletion)]);
+    assert_eq!(settings.kind_labels, [("Suppression".to_owned(), PrivacyRequestKind::Deletion)]);
     assert_eq!(
         settings.digits,
-        [("customerId".to_owned(), Digits::Exactly(8))]
+        [("customerId".to_owned(), DigitCount::Exactly(8))]
     );
     assert_eq!(settings.columns, [("a=b".to_owned(), "email".to_owned())]);
     for wrong in [
@@ -169,7 +169,7 @@ async fn a_gateway_that_is_away_for_a_while_is_asked_again() {
     };
     let filed = filing::file(&requests, &terms, answers, &CancellationToken::new()).await;
     assert_eq!(filed.stopped, None);
-    let outcomes = results::of_all_rows(&table, &filed.outcomes, "not sent");
+    let outcomes = results::outcomes_by_row(&table, &filed.outcomes, "not sent");
     let said: Vec<[&str; 3]> = outcomes
         .values()
         .map(|o| [o.reference.as_str(), &o.result, &o.reason])
@@ -230,7 +230,7 @@ async fn a_refusal_ends_a_run_and_says_which_rows_are_left() {
         filed.stopped.as_deref(),
         Some("the gateway rejected the request (403): no right")
     );
-    let outcomes = results::of_all_rows(&table, &filed.outcomes, "not sent");
+    let outcomes = results::outcomes_by_row(&table, &filed.outcomes, "not sent");
     assert_eq!(outcomes[&2].reason, "not sent");
 }
 

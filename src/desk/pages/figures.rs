@@ -113,9 +113,9 @@ pub(super) async fn download_csv(
             rows.push(prefix.into_iter().chain(row.values).collect());
         }
     }
-    match sheet::rows(rows) {
+    match sheet::encode_rows(rows) {
         Ok(rows) => {
-            let text = format!("{}{rows}", sheet::MARK);
+            let text = format!("{}{rows}", sheet::UTF8_BOM);
             csv_response(&format!("figures-{}-{year}", desk.workflow_name), text)
         }
         Err(e) => csv_write_failed(&e),

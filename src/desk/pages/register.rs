@@ -166,12 +166,12 @@ async fn next_csv_chunk(
     };
     let mut text = String::new();
     if is_first {
-        text.push_str(sheet::MARK);
-        text.push_str(&sheet::rows([labels
+        text.push_str(sheet::UTF8_BOM);
+        text.push_str(&sheet::encode_rows([labels
             .register_columns()
             .map(str::to_owned)])?);
     }
-    text.push_str(&sheet::rows(
+    text.push_str(&sheet::encode_rows(
         batch.entries.iter().map(|request| register_row(request, labels)),
     )?);
     let next_batch = match batch.next {

@@ -25,9 +25,9 @@ use axum::response::{IntoResponse as _, Response};
 use domicile_ledger::sealing::Keyring;
 use domicile_ledger::workflow_file::Workflow;
 use domicile_rights::gateway::validate::MAX_RECEIPT_AGE;
-use domicile_table::grid::BYTES_MAX;
-use domicile_table::settings::{Doubt, Facts, Settings};
-use domicile_table::{NoTable, Understood, understand};
+use domicile_table::grid::MAX_FILE_BYTES;
+use domicile_table::settings::{Ambiguity, WorkflowContext, ImportSettings};
+use domicile_table::{SpreadsheetError, ParsedSpreadsheet, parse_spreadsheet};
 use futures::stream;
 use jiff::Timestamp;
 use tokio::sync::OwnedSemaphorePermit;
@@ -96,7 +96,7 @@ pub(super) async fn page(
 fn upload_page(message: Option<String>) -> ImportPage {
     ImportPage {
         error: message,
-        max_file_bytes: BYTES_MAX,
+        max_file_bytes: MAX_FILE_BYTES,
         preview: None,
     }
 }
@@ -115,7 +115,7 @@ fn page_layout(user: &User) -> Page<'_> {
 struct Upload {
     bytes: Piece,
     choices: ImportChoices,
-    settings: Settings,
+    settings: ImportSettings,
     channel: String,
 }
 
@@ -165,7 +165,7 @@ async fn handle_upload(
     let is_confirmed = form.field("do") == Some("file") && form.field("agreed") == Some(&choices_digest);
     let context = parser_context(&desk.workflow, Timestamp::now());
     let parse_task = tokio::task::spawn_blocking(move || {
-        let parsed = understand(&upload.bytes, &upload.settings, &context);
+        let parsed = parse_spreadsheet(&upload.bytes, &upload.settings, &context);
         (parsed, upload)
     });
     let Ok((parsed, upload)) = parse_task.await else {
@@ -175,7 +175,7 @@ async fn handle_upload(
         ));
     };
     let parse_result = match parsed {
-        Ok(parsed) if is_confirmed && parsed.doubts.is_empty() => {
+        Ok(parsed) if is_confirmed && parsed.ambiguities.is_empty() => {
             let job = filing::ImportJob::new(
                 desk.clone(),
                 user.clone(),
@@ -186,8 +186,8 @@ async fn handle_upload(
             return job.into_streaming_response(form, permit).map(Box::new);
         }
         Ok(parsed) => Ok(parsed),
-        Err(NoTable(ambiguity)) if ambiguity.settled_by.is_empty() => return Err(retry_page(&ambiguity.what)),
-        Err(NoTable(ambiguity)) => Err(ambiguity),
+        Err(SpreadsheetError(ambiguity)) if ambiguity.choices.is_empty() => return Err(retry_page(&ambiguity.message)),
+        Err(SpreadsheetError(ambiguity)) => Err(ambiguity),
     };
     let payload = carried::encrypt(&keyring, PayloadKind::Spreadsheet, &user.name, &upload.bytes);
     let payload = payload.map_err(|error| {
@@ -196,7 +196,7 @@ async fn handle_upload(
     })?;
     let body = ImportPage {
         error: None,
-        max_file_bytes: BYTES_MAX,
+        max_file_bytes: MAX_FILE_BYTES,
         preview: Some(build_preview(desk, &upload, &parse_result, choices_digest)),
     };
     let marker = body.preview.as_ref().map_or("", |preview| &preview.payload_marker);
@@ -223,15 +223,15 @@ async fn acquire_import_permit(desk: &Desk) -> Result<OwnedSemaphorePermit, Box<
 }
 
 /// Returns the properties of the workflow that the spreadsheet parser needs.
-fn parser_context(workflow: &Workflow, now: Timestamp) -> Facts {
+fn parser_context(workflow: &Workflow, now: Timestamp) -> WorkflowContext {
     let targets = workflow.targets.iter();
-    Facts {
+    WorkflowContext {
         identifiers: workflow.identifiers.clone(),
         regimes: workflow.regimes.clone(),
-        needs: targets
+        requirements: targets
             .map(|t| (t.name.clone(), t.system.requirements()))
             .collect(),
-        days_ago_max: i64::try_from(MAX_RECEIPT_AGE.as_secs() / 86_400).unwrap_or_default(),
+        max_age_days: i64::try_from(MAX_RECEIPT_AGE.as_secs() / 86_400).unwrap_or_default(),
         now,
     }
 }
@@ -239,7 +239,7 @@ fn parser_context(workflow: &Workflow, now: Timestamp) -> Facts {
 fn build_preview(
     desk: &Desk,
     upload: &Upload,
-    parse_result: &Result<Understood, Doubt>,
+    parse_result: &Result<ParsedSpreadsheet, Ambiguity>,
     choices_digest: String,
 ) -> ImportPreview {
     let Upload {
@@ -247,7 +247,7 @@ fn build_preview(
     } = upload;
     let parsed = parse_result.as_ref().ok();
     let ambiguities = match parse_result {
-        Ok(parsed) => parsed.doubts.as_slice(),
+        Ok(parsed) => parsed.ambiguities.as_slice(),
         Err(ambiguity) => std::slice::from_ref(ambiguity),
     };
     let labels = &desk.identifier_labels;

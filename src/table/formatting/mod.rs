@@ -42,7 +42,7 @@ struct CellStyle {
 impl Formatting {
     fn apply_style(&mut self, cells: &mut Cells, position: Position, style: &CellStyle) {
         if style.struck {
-            self.strike(cells, position);
+            self.mark_struck(cells, position);
         }
         if let Some(format) = &style.number_format
             && let Some(cell) = cells.get_mut(&position)
@@ -51,7 +51,7 @@ impl Formatting {
         }
     }
 
-    fn strike(&mut self, cells: &Cells, position: Position) {
+    fn mark_struck(&mut self, cells: &Cells, position: Position) {
         if cells.get(&position).is_some_and(|cell| !cell.is_blank()) {
             self.struck_cells.insert(position);
         }

@@ -1,12 +1,12 @@
 //! Renders a cell as the spreadsheet displays it, where a number format turns `4721` into an identifier such as `C-004721`.
 //!
 //! The stored number may be another data subject's identifier, so a cell whose displayed text cannot be reproduced is marked as
-//! [`Form::UnsupportedFormat`]. Formats that only group thousands or add decimals leave the stored number as it is.
+//! [`CellKind::UnsupportedFormat`]. Formats that only group thousands or add decimals leave the stored number as it is.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use crate::grid::{Cell, Form};
+use crate::grid::{Cell, CellKind};
 
 /// Excel rejects longer format codes. The limit also bounds the text that a format adds to each cell.
 const MAX_CODE_CHARS: usize = 255;
@@ -69,7 +69,7 @@ impl NumberFormat {
                         tokens.push(Token::Unsupported);
                     }
                 }
-                'G' | 'g' if starts_with(chars.clone(), "eneral") => {
+                'G' | 'g' if starts_with_ignore_case(chars.clone(), "eneral") => {
                     chars.nth(5);
                     tokens.push(Token::General);
                 }
@@ -92,10 +92,10 @@ impl NumberFormat {
 
     /// Replaces the text of a cell with its displayed text.
     pub fn apply(&self, cell: &mut Cell) {
-        let section = match cell.form {
+        let section = match cell.kind {
             // Zero is a placeholder, however it is displayed.
-            Form::Number if cell.text != "0" => self.number_section(&cell.text),
-            Form::Text if !cell.is_blank() => {
+            CellKind::Number if cell.text != "0" => self.number_section(&cell.text),
+            CellKind::Text if !cell.is_blank() => {
                 let mut sections = self.0.iter();
                 let Some(section) = sections.find(|s| s.tokens.contains(&Token::Text)) else {
                     return;
@@ -128,7 +128,7 @@ impl NumberFormat {
     }
 }
 
-fn starts_with(chars: impl Iterator<Item = char>, lowercase: &str) -> bool {
+fn starts_with_ignore_case(chars: impl Iterator<Item = char>, lowercase: &str) -> bool {
     let start = chars.take(lowercase.len());
     start.map(|c| c.to_ascii_lowercase()).eq(lowercase.chars())
 }
@@ -189,7 +189,7 @@ impl Section {
 /// Applies the displayed text that an .ods file stores next to a number.
 pub fn apply_displayed_text(cell: &mut Cell, displayed: &str) {
     let displayed = displayed.trim();
-    if cell.form != Form::Number || cell.text == "0" || displayed == cell.text {
+    if cell.kind != CellKind::Number || cell.text == "0" || displayed == cell.text {
         return;
     }
     let digits: String = displayed.chars().filter(char::is_ascii_digit).collect();
@@ -217,10 +217,10 @@ fn set_displayed(cell: &mut Cell, displayed: Option<String>) {
         Some(text) => {
             *cell = Cell {
                 text,
-                form: Form::Formatted,
+                kind: CellKind::Formatted,
             }
         }
-        None => cell.form = Form::UnsupportedFormat,
+        None => cell.kind = CellKind::UnsupportedFormat,
     }
 }
 
@@ -228,15 +228,15 @@ fn set_displayed(cell: &mut Cell, displayed: Option<String>) {
 mod tests {
     use super::*;
 
-    fn displayed(form: Form, stored: &str, apply: impl Fn(&mut Cell)) -> Option<String> {
+    fn displayed(form: CellKind, stored: &str, apply: impl Fn(&mut Cell)) -> Option<String> {
         let text = stored.to_owned();
-        let mut cell = Cell { text, form };
+        let mut cell = Cell { text, kind: form };
         apply(&mut cell);
-        (cell.form != Form::UnsupportedFormat).then_some(cell.text)
+        (cell.kind != CellKind::UnsupportedFormat).then_some(cell.text)
     }
 
     #[test]
-    fn numbers_are_rendered_as_displayed_or_rejected() {
+    fn renders_numbers_as_displayed_or_rejects_them() {
         let phone = r"[<=9999999]###\-####;\(###\)\ ###\-####";
         for (code, stored, expected) in [
             ("00000000", "4891", Some("00004891")),
@@ -262,21 +262,21 @@ mod tests {
             ("\"redacted\"", "4891", None),
             (";;;", "4891", None),
         ] {
-            let found = displayed(Form::Number, stored, |c| NumberFormat::parse(code).apply(c));
-            assert_eq!(found.as_deref(), expected, "{code}");
+            let actual = displayed(CellKind::Number, stored, |c| NumberFormat::parse(code).apply(c));
+            assert_eq!(actual.as_deref(), expected, "{code}");
         }
     }
 
     #[test]
-    fn only_a_text_section_applies_to_text() {
+    fn applies_only_text_section_to_text_cells() {
         for (code, expected) in [("\"C-\"@", "C-47"), ("00000", "47"), ("0;0;0;_(@_)", "47")] {
-            let found = displayed(Form::Text, "47", |c| NumberFormat::parse(code).apply(c));
-            assert_eq!(found.as_deref(), Some(expected), "{code}");
+            let actual = displayed(CellKind::Text, "47", |c| NumberFormat::parse(code).apply(c));
+            assert_eq!(actual.as_deref(), Some(expected), "{code}");
         }
     }
 
     #[test]
-    fn the_displayed_text_of_an_ods_number_is_used_if_it_is_an_identifier() {
+    fn uses_displayed_ods_text_for_identifiers() {
         for (text, expected) in [
             ("C-004891", Some("C-004891")),
             ("00004891", Some("00004891")),
@@ -288,8 +288,8 @@ mod tests {
             ("4.9", None),
             ("489100%", None),
         ] {
-            let found = displayed(Form::Number, "4891", |c| apply_displayed_text(c, text));
-            assert_eq!(found.as_deref(), expected, "{text}");
+            let actual = displayed(CellKind::Number, "4891", |c| apply_displayed_text(c, text));
+            assert_eq!(actual.as_deref(), expected, "{text}");
         }
     }
 }

@@ -6,10 +6,10 @@ use std::ops::Range;
 use quick_xml::events::BytesStart;
 
 use super::number_format::apply_displayed_text;
-use super::xml::{Node, attribute, elements, number, walk};
+use super::xml::{Node, attribute, visit_elements, numeric_attribute, visit_nodes};
 use super::{Cells, Formatting};
-use crate::NoTable;
-use crate::grid::{CELLS_MAX, COLUMNS_MAX, too_long};
+use crate::SpreadsheetError;
+use crate::grid::{MAX_CELLS, MAX_COLUMNS, grid_too_large};
 
 /// A cell element that has a value. It may be repeated over several columns.
 struct ValueCell {
@@ -38,11 +38,11 @@ struct SheetReader {
 }
 
 /// Reads the formatting of a sheet and replaces formatted numbers in `cells` with their displayed text.
-pub fn read(bytes: &[u8], sheet: &str, cells: &mut Cells) -> Formatting {
+pub fn read_formatting(bytes: &[u8], sheet: &str, cells: &mut Cells) -> Formatting {
     let mut reader = SheetReader::default();
     reader.read_styles(bytes);
     let mut in_sheet = false;
-    walk(bytes, "content.xml", |node| {
+    visit_nodes(bytes, "content.xml", |node| {
         match node {
             Node::Start(element) if element.local_name().as_ref() == "table" => {
                 in_sheet = attribute(element, "name").as_deref() == Some(sheet);
@@ -65,7 +65,7 @@ impl SheetReader {
     fn read_styles(&mut self, bytes: &[u8]) {
         let mut name = String::new();
         for part in ["styles.xml", "content.xml"] {
-            elements(bytes, part, |element| {
+            visit_elements(bytes, part, |element| {
                 let local_name = element.local_name();
                 let struck = match local_name.as_ref() {
                     "style" => {
@@ -100,13 +100,13 @@ impl SheetReader {
 
     fn start_element(&mut self, element: &BytesStart<'_>) {
         let repeat = |start: u32, name: &str| {
-            start..start.saturating_add(number(element, name).unwrap_or(1))
+            start..start.saturating_add(numeric_attribute(element, name).unwrap_or(1))
         };
         match element.local_name().as_ref() {
             "table-column" => {
                 let struck = self.is_struck(element, "default-cell-style-name") == Some(true);
                 let count = repeat(0, "number-columns-repeated").len();
-                let width = (self.struck_columns.len() + count).min(COLUMNS_MAX);
+                let width = (self.struck_columns.len() + count).min(MAX_COLUMNS);
                 self.struck_columns.resize(width, struck);
             }
             "table-row" => {
@@ -156,12 +156,12 @@ impl SheetReader {
             return;
         };
         // `check_size` has already limited the number of repetitions.
-        for column in value.columns.take(COLUMNS_MAX) {
+        for column in value.columns.take(MAX_COLUMNS) {
             let inherited = || self.struck_columns.get(column as usize).copied();
             let struck = value.struck.or(self.struck_row).or_else(inherited);
             for row in self.rows.clone() {
                 if struck == Some(true) {
-                    self.formatting.strike(cells, (row, column));
+                    self.formatting.mark_struck(cells, (row, column));
                 }
                 if let Some(displayed) = &value.displayed
                     && let Some(cell) = cells.get_mut(&(row, column))
@@ -175,31 +175,31 @@ impl SheetReader {
 
 /// Rejects an .ods file whose repeated rows and columns expand to more than `MAX_CELLS` cells,
 /// which could exhaust memory.
-pub fn check_ods(bytes: &[u8]) -> Result<(), NoTable> {
-    let (mut all, mut times, mut empty) = (0_usize, 1_usize, 0_usize);
-    let mut cells_of_row = 0_usize;
-    elements(bytes, "content.xml", |element| {
-        let repeated = |name: &str| number(element, name).unwrap_or(1_usize);
+pub fn check_size(bytes: &[u8]) -> Result<(), SpreadsheetError> {
+    let (mut total_cells, mut row_repeats, mut pending_empty) = (0_usize, 1_usize, 0_usize);
+    let mut row_cells = 0_usize;
+    visit_elements(bytes, "content.xml", |element| {
+        let repeated = |name: &str| numeric_attribute(element, name).unwrap_or(1_usize);
         match element.local_name().as_ref() {
             "table-row" => {
-                (times, empty, cells_of_row) = (repeated("number-rows-repeated"), 0, 0);
+                (row_repeats, pending_empty, row_cells) = (repeated("number-rows-repeated"), 0, 0);
             }
             "table-cell" | "covered-table-cell" => {
-                let more = repeated("number-columns-repeated").min(16_384);
+                let count = repeated("number-columns-repeated").min(16_384);
                 if attribute(element, "value-type").is_some() {
-                    let more = more + std::mem::take(&mut empty);
-                    cells_of_row += more;
-                    all = all.saturating_add(more.saturating_mul(times));
+                    let count = count + std::mem::take(&mut pending_empty);
+                    row_cells += count;
+                    total_cells = total_cells.saturating_add(count.saturating_mul(row_repeats));
                 } else {
-                    empty += more;
+                    pending_empty += count;
                 }
             }
             _ => {}
         }
-        all <= CELLS_MAX
+        total_cells <= MAX_CELLS
     });
-    if all > CELLS_MAX {
-        return Err(too_long());
+    if total_cells > MAX_CELLS {
+        return Err(grid_too_large());
     }
     Ok(())
 }

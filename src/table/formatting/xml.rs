@@ -25,7 +25,7 @@ pub fn find_part(archive: &ZipArchive<Cursor<&[u8]>>, part: &str) -> Option<Stri
 }
 
 /// Passes each node of a part to `visit`, until it returns false. Returns `None` if the part is missing or malformed.
-pub fn walk(bytes: &[u8], part: &str, mut visit: impl FnMut(Node<'_>) -> bool) -> Option<()> {
+pub fn visit_nodes(bytes: &[u8], part: &str, mut visit: impl FnMut(Node<'_>) -> bool) -> Option<()> {
     let mut archive = ZipArchive::new(Cursor::new(bytes)).ok()?;
     let name = find_part(&archive, part)?;
     let mut reader = Reader::from_reader(BufReader::new(archive.by_name(&name).ok()?));
@@ -54,12 +54,12 @@ pub fn walk(bytes: &[u8], part: &str, mut visit: impl FnMut(Node<'_>) -> bool) -
 }
 
 /// Like [`visit_nodes`], but visits only start tags.
-pub fn elements(
+pub fn visit_elements(
     bytes: &[u8],
     part: &str,
     mut visit: impl FnMut(&BytesStart<'_>) -> bool,
 ) -> Option<()> {
-    walk(bytes, part, |node| match node {
+    visit_nodes(bytes, part, |node| match node {
         Node::Start(element) => visit(element),
         Node::End(_) | Node::Text(_) => true,
     })
@@ -67,17 +67,17 @@ pub fn elements(
 
 /// Returns the value of the attribute with this local name, in any namespace.
 pub fn attribute(element: &BytesStart<'_>, name: &str) -> Option<String> {
-    let mut all = element.attributes();
-    let mut all = all.with_checks(false).flatten();
-    let found = all.find(|a| a.key.local_name().as_ref() == name)?;
+    let mut attributes = element.attributes();
+    let mut attributes = attributes.with_checks(false).flatten();
+    let found = attributes.find(|a| a.key.local_name().as_ref() == name)?;
     let value = found.normalized_value(quick_xml::XmlVersion::Implicit1_0);
     Some(value.ok()?.into_owned())
 }
 
-pub fn is_on(element: &BytesStart<'_>, name: &str) -> bool {
+pub fn bool_attribute(element: &BytesStart<'_>, name: &str) -> bool {
     matches!(attribute(element, name).as_deref(), Some("1" | "true"))
 }
 
-pub fn number<N: std::str::FromStr>(element: &BytesStart<'_>, name: &str) -> Option<N> {
+pub fn numeric_attribute<N: std::str::FromStr>(element: &BytesStart<'_>, name: &str) -> Option<N> {
     attribute(element, name)?.parse().ok()
 }

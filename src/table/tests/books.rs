@@ -5,26 +5,26 @@ use std::io::{Cursor, Write as _};
 use zip::write::SimpleFileOptions;
 use zip::{ZipArchive, ZipWriter};
 
-use super::{doubts, expected, read, read_with, said};
-use crate::grid::CELLS_MAX;
-use crate::settings::{Facts, Settings};
-use crate::understand;
-use crate::workbook::check_unpacked;
+use super::{offered_choices, expected_rows, parse, parse_with, row_summaries};
+use crate::grid::MAX_CELLS;
+use crate::settings::{WorkflowContext, ImportSettings};
+use crate::parse_spreadsheet;
+use crate::workbook::check_uncompressed_size;
 
 /// The XML fragments of a test sheet.
 #[derive(Default)]
-pub struct Sheet {
+pub struct SheetXml {
     pub rows: String,
     pub merged: &'static str,
     /// The number of additional sheets with the same rows.
-    pub others: usize,
+    pub extra_sheets: usize,
     /// XML that follows the rows.
     pub trailer: &'static str,
     /// The `si` elements of the shared strings.
     pub strings: &'static str,
 }
 
-pub fn archive(parts: &[(&str, String)]) -> Vec<u8> {
+pub fn zip_archive(parts: &[(&str, String)]) -> Vec<u8> {
     let mut archive = ZipWriter::new(Cursor::new(Vec::new()));
     for (name, text) in parts {
         archive
@@ -35,7 +35,7 @@ pub fn archive(parts: &[(&str, String)]) -> Vec<u8> {
     archive.finish().unwrap().into_inner()
 }
 
-pub fn xlsx(sheet: &Sheet) -> Vec<u8> {
+pub fn xlsx(sheet: &SheetXml) -> Vec<u8> {
     relocated_xlsx(sheet, "xl/", "/")
 }
 
@@ -43,16 +43,16 @@ pub fn xlsx(sheet: &Sheet) -> Vec<u8> {
 ///
 /// Styles: 1 is `00000`, 2 a date, 3 `"C-"000000`, 4 `"C-"#,##0`, 5 struck through, 6 has
 /// strikethrough switched off, 7 is `0%`.
-pub fn relocated_xlsx(sheet: &Sheet, folder: &str, separator: &str) -> Vec<u8> {
+pub fn relocated_xlsx(sheet: &SheetXml, dir: &str, separator: &str) -> Vec<u8> {
     let main = "http://schemas.openxmlformats.org/spreadsheetml/2006/main";
     let office = "http://schemas.openxmlformats.org/officeDocument/2006/relationships";
     let package = "http://schemas.openxmlformats.org/package/2006";
-    let all = 1..=sheet.others + 1;
-    let sheets: String = all
+    let sheet_numbers = 1..=sheet.extra_sheets + 1;
+    let sheets: String = sheet_numbers
         .clone()
         .map(|n| format!("<sheet name=\"People {n}\" sheetId=\"{n}\" r:id=\"r{n}\"/>"))
         .collect();
-    let targets: String = all.clone()
+    let targets: String = sheet_numbers.clone()
         .map(|n| format!("<Relationship Id=\"r{n}\" Type=\"{office}/worksheet\" Target=\"worksheets/sheet{n}.xml\"/>"))
         .collect();
     let formats = r#"<numFmts><numFmt numFmtId="164" formatCode="00000"/><numFmt numFmtId="165" formatCode="&quot;C-&quot;000000"/>
@@ -70,7 +70,7 @@ pub fn relocated_xlsx(sheet: &Sheet, folder: &str, separator: &str) -> Vec<u8> {
         (
             "_rels/.rels".to_owned(),
             format!(
-                "<Relationships xmlns=\"{package}/relationships\"><Relationship Id=\"r\" Type=\"{office}/officeDocument\" Target=\"{folder}workbook.xml\"/></Relationships>"
+                "<Relationships xmlns=\"{package}/relationships\"><Relationship Id=\"r\" Type=\"{office}/officeDocument\" Target=\"{dir}workbook.xml\"/></Relationships>"
             ),
         ),
         (
@@ -96,7 +96,7 @@ pub fn relocated_xlsx(sheet: &Sheet, folder: &str, separator: &str) -> Vec<u8> {
         "" => String::new(),
         area => format!("<mergeCells count=\"1\"><mergeCell ref=\"{area}\"/></mergeCells>"),
     };
-    for n in all {
+    for n in sheet_numbers {
         let text = format!(
             "<worksheet xmlns=\"{main}\"><sheetData>{}</sheetData>{merged}{}</worksheet>",
             sheet.rows, sheet.trailer
@@ -104,18 +104,18 @@ pub fn relocated_xlsx(sheet: &Sheet, folder: &str, separator: &str) -> Vec<u8> {
         parts.push((format!("xl/worksheets/sheet{n}.xml"), text));
     }
     for (name, _) in &mut parts {
-        *name = name.replace("xl/", folder).replace('/', separator);
+        *name = name.replace("xl/", dir).replace('/', separator);
     }
     let parts: Vec<(&str, String)> = parts
         .iter()
         .map(|(name, text)| (name.as_str(), text.clone()))
         .collect();
-    archive(&parts)
+    zip_archive(&parts)
 }
 
 /// Builds the XML of a row. `#VALUE` is a number, `#VALUE#STYLE` is a number with a style index,
 /// and anything else is text.
-pub fn row(number: u32, cells: &[&str]) -> String {
+pub fn row_xml(number: u32, cells: &[&str]) -> String {
     let cells = cells
         .iter()
         .zip('A'..)
@@ -131,84 +131,84 @@ pub fn row(number: u32, cells: &[&str]) -> String {
 }
 
 #[test]
-fn a_workbook_says_what_people_see() {
+fn reads_xlsx_values_and_row_numbers() {
     let rows = [
-        row(2, &["December"]),
-        row(4, &["Customer ID", "Email", "Request", "Received"]),
-        row(5, &["#4711", "ada@example.com", "deletion", "#46359#2"]),
-        row(7, &["#4712", "bob@example.org", "access", "#46370#2"]),
+        row_xml(2, &["December"]),
+        row_xml(4, &["Customer ID", "Email", "Request", "Received"]),
+        row_xml(5, &["#4711", "ada@example.com", "deletion", "#46359#2"]),
+        row_xml(7, &["#4712", "bob@example.org", "access", "#46370#2"]),
     ];
-    let understood = read(xlsx(&Sheet {
+    let spreadsheet = parse(xlsx(&SheetXml {
         rows: rows.concat(),
-        ..Sheet::default()
+        ..SheetXml::default()
     }));
-    assert_eq!(said(&understood), expected([5, 7]));
-    assert_eq!(doubts(&understood), Vec::<String>::new());
+    assert_eq!(row_summaries(&spreadsheet), expected_rows([5, 7]));
+    assert_eq!(offered_choices(&spreadsheet), Vec::<String>::new());
 }
 
 #[test]
-fn numbers_are_as_they_are_shown_or_not_filed() {
+fn uses_displayed_numbers_and_rejects_mangled_ones() {
     let rows = [
-        row(1, &["customerId", "request", "received"]),
-        row(2, &["#815#1", "deletion", "2026-12-01"]),
-        row(3, &["#1234567890123450", "", ""]),
-        row(4, &["#46359#2", "", ""]),
+        row_xml(1, &["customerId", "request", "received"]),
+        row_xml(2, &["#815#1", "deletion", "2026-12-01"]),
+        row_xml(3, &["#1234567890123450", "", ""]),
+        row_xml(4, &["#46359#2", "", ""]),
     ];
-    let understood = read(xlsx(&Sheet {
+    let spreadsheet = parse(xlsx(&SheetXml {
         rows: rows.concat(),
         merged: "B2:B4",
-        ..Sheet::default()
+        ..SheetXml::default()
     }));
-    let found = said(&understood);
-    assert_eq!(found[0].1, "deletion 2026-12-01 customerId=00815");
-    assert!(found[1].1.contains("first 15 digits"), "{found:?}");
+    let actual = row_summaries(&spreadsheet);
+    assert_eq!(actual[0].1, "deletion 2026-12-01 customerId=00815");
+    assert!(actual[1].1.contains("first 15 digits"), "{actual:?}");
     assert!(
-        found[2].1.contains("converted this identifier to a date"),
-        "{found:?}"
+        actual[2].1.contains("converted this identifier to a date"),
+        "{actual:?}"
     );
 }
 
 #[test]
-fn a_merged_cell_holds_for_every_row_beside_it() {
+fn merged_cell_applies_to_every_spanned_row() {
     let rows = [
-        row(1, &["customerId", "request", "received"]),
-        row(2, &["#1", "deletion", "2026-12-01"]),
-        row(3, &["#2", "", "2026-12-02"]),
-        row(4, &["#3", "", "2026-12-02"]),
+        row_xml(1, &["customerId", "request", "received"]),
+        row_xml(2, &["#1", "deletion", "2026-12-01"]),
+        row_xml(3, &["#2", "", "2026-12-02"]),
+        row_xml(4, &["#3", "", "2026-12-02"]),
     ];
-    let understood = read(xlsx(&Sheet {
+    let spreadsheet = parse(xlsx(&SheetXml {
         rows: rows.concat(),
         merged: "B2:B3",
-        ..Sheet::default()
+        ..SheetXml::default()
     }));
-    let found = said(&understood);
-    assert_eq!(found[1].1, "deletion 2026-12-02 customerId=2");
+    let actual = row_summaries(&spreadsheet);
+    assert_eq!(actual[1].1, "deletion 2026-12-02 customerId=2");
     assert!(
-        found[2].1.contains("the request type is missing"),
-        "{found:?}"
+        actual[2].1.contains("the request type is missing"),
+        "{actual:?}"
     );
 }
 
 #[test]
-fn of_several_sheets_a_person_names_one() {
+fn requires_sheet_selection_when_several_have_data() {
     let rows =
-        row(1, &["customerId", "request", "received"]) + &row(2, &["#1", "deletion", "2026-12-01"]);
-    let book = xlsx(&Sheet {
+        row_xml(1, &["customerId", "request", "received"]) + &row_xml(2, &["#1", "deletion", "2026-12-01"]);
+    let workbook = xlsx(&SheetXml {
         rows,
-        others: 1,
-        ..Sheet::default()
+        extra_sheets: 1,
+        ..SheetXml::default()
     });
-    let why = understand(&book, &Settings::default(), &super::facts())
+    let ambiguity = parse_spreadsheet(&workbook, &ImportSettings::default(), &super::test_workflow())
         .err()
         .unwrap()
         .0;
-    let sheets: Vec<&str> = why.settled_by.iter().map(|c| c.value.as_str()).collect();
+    let sheets: Vec<&str> = ambiguity.choices.iter().map(|c| c.value.as_str()).collect();
     assert_eq!(sheets, ["People 1", "People 2"]);
-    let settings = Settings {
+    let settings = ImportSettings {
         sheet: Some("people 2".to_owned()),
-        ..Settings::default()
+        ..ImportSettings::default()
     };
-    assert_eq!(said(&read_with(&book, &settings)).len(), 1);
+    assert_eq!(row_summaries(&parse_with(&workbook, &settings)).len(), 1);
 }
 
 fn ods(rows: &str) -> Vec<u8> {
@@ -216,13 +216,13 @@ fn ods(rows: &str) -> Vec<u8> {
 }
 
 pub fn styled_ods(styles: &str, rows: &str) -> Vec<u8> {
-    let names = "xmlns:office=\"urn:oasis:names:tc:opendocument:xmlns:office:1.0\" xmlns:table=\"urn:oasis:names:tc:opendocument:xmlns:table:1.0\" \
+    let namespaces = "xmlns:office=\"urn:oasis:names:tc:opendocument:xmlns:office:1.0\" xmlns:table=\"urn:oasis:names:tc:opendocument:xmlns:table:1.0\" \
         xmlns:text=\"urn:oasis:names:tc:opendocument:xmlns:text:1.0\"";
     let table = format!("<table:table table:name=\"People\">{rows}</table:table>");
     let content = format!(
-        "<office:document-content {names}><office:automatic-styles>{styles}</office:automatic-styles><office:body><office:spreadsheet>{table}</office:spreadsheet></office:body></office:document-content>"
+        "<office:document-content {namespaces}><office:automatic-styles>{styles}</office:automatic-styles><office:body><office:spreadsheet>{table}</office:spreadsheet></office:body></office:document-content>"
     );
-    archive(&[
+    zip_archive(&[
         (
             "mimetype",
             "application/vnd.oasis.opendocument.spreadsheet".to_owned(),
@@ -233,92 +233,92 @@ pub fn styled_ods(styles: &str, rows: &str) -> Vec<u8> {
 }
 
 #[test]
-fn an_open_document_is_read_with_what_it_repeats() {
+fn reads_ods_with_repeated_and_hidden_rows() {
     let cell = |text: &str| {
         format!(
             "<table:table-cell office:value-type=\"string\"><text:p>{text}</text:p></table:table-cell>"
         )
     };
-    let line = |attributes: &str, cells: &[&str]| {
+    let ods_row = |attributes: &str, cells: &[&str]| {
         let cells: String = cells.iter().map(|c| cell(c)).collect();
         format!("<table:table-row {attributes}>{cells}</table:table-row>")
     };
     let empty = "<table:table-row table:number-rows-repeated=\"3\"><table:table-cell table:number-columns-repeated=\"1024\"/></table:table-row>";
     let text = [
-        line("", &["customerId", "request", "received"]),
+        ods_row("", &["customerId", "request", "received"]),
         empty.to_owned(),
-        line(
+        ods_row(
             "table:visibility=\"filter\"",
             &["4711", "deletion", "2026-12-01"],
         ),
-        line("", &["4712", "deletion", "2026-12-01"]),
+        ods_row("", &["4712", "deletion", "2026-12-01"]),
         empty.replace("\"3\"", "\"1048569\""),
     ];
-    let understood = read(ods(&text.concat()));
+    let spreadsheet = parse(ods(&text.concat()));
     assert_eq!(
-        doubts(&understood),
+        offered_choices(&spreadsheet),
         ["hidden-rows file, hidden-rows leave-out"]
     );
     assert_eq!(
-        said(&understood)[1],
+        row_summaries(&spreadsheet)[1],
         (6, "deletion 2026-12-01 customerId=4712".to_owned())
     );
 }
 
 #[test]
-fn what_no_memory_would_hold_is_refused_at_once() {
-    let refused = |bytes: &[u8], facts: &Facts| {
-        understand(bytes, &Settings::default(), facts)
+fn rejects_oversized_files_and_zip_bombs() {
+    let error_for = |bytes: &[u8], workflow: &WorkflowContext| {
+        parse_spreadsheet(bytes, &ImportSettings::default(), workflow)
             .err()
             .unwrap()
             .to_string()
     };
-    let facts = super::facts();
+    let workflow = super::test_workflow();
     let cell = "<table:table-cell table:number-columns-repeated=\"16000\" office:value-type=\"float\" office:value=\"1\"/>";
     let rows =
         format!("<table:table-row table:number-rows-repeated=\"1000000\">{cell}</table:table-row>");
-    assert!(refused(&ods(&rows), &facts).contains(&CELLS_MAX.to_string()));
-    let far = row(1, &["#1"]) + "<row r=\"1048576\"><c r=\"XFD1048576\"><v>1</v></c></row>";
+    assert!(error_for(&ods(&rows), &workflow).contains(&MAX_CELLS.to_string()));
+    let far = row_xml(1, &["#1"]) + "<row r=\"1048576\"><c r=\"XFD1048576\"><v>1</v></c></row>";
     assert!(
-        refused(
-            &xlsx(&Sheet {
+        error_for(
+            &xlsx(&SheetXml {
                 rows: far,
-                ..Sheet::default()
+                ..SheetXml::default()
             }),
-            &facts
+            &workflow
         )
         .contains("columns")
     );
-    let bomb = xlsx(&Sheet {
+    let bomb = xlsx(&SheetXml {
         rows: " ".repeat(3 << 20),
-        ..Sheet::default()
+        ..SheetXml::default()
     });
     assert!(bomb.len() < 1 << 17);
     let mut bomb = ZipArchive::new(Cursor::new(bomb.as_slice())).unwrap();
-    let why = check_unpacked(&mut bomb, 2 << 20)
+    let error = check_uncompressed_size(&mut bomb, 2 << 20)
         .err()
         .unwrap()
         .to_string();
     assert!(
-        why.contains("uncompressed workbook exceeds the limit of 2 MiB"),
-        "{why}"
+        error.contains("uncompressed workbook exceeds the limit of 2 MiB"),
+        "{error}"
     );
-    assert!(refused(&vec![b'a'; (64 << 20) + 1], &facts).contains("MiB"));
+    assert!(error_for(&vec![b'a'; (64 << 20) + 1], &workflow).contains("MiB"));
 }
 
 #[test]
-fn what_is_no_table_is_told_by_what_it_is() {
-    for (bytes, why) in [
+fn reports_specific_error_for_unsupported_files() {
+    for (bytes, expected) in [
         (b"%PDF-1.7".to_vec(), "PDF"),
-        (archive(&[("people.csv", "a".to_owned())]), "unpack it"),
+        (zip_archive(&[("people.csv", "a".to_owned())]), "unpack it"),
         (b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1".to_vec(), "password"),
         (b"PK\x03\x04".to_vec(), "failed to read the workbook"),
         (b"".to_vec(), "the spreadsheet is empty"),
     ] {
-        let said = understand(&bytes, &Settings::default(), &super::facts())
+        let error = parse_spreadsheet(&bytes, &ImportSettings::default(), &super::test_workflow())
             .err()
             .unwrap()
             .to_string();
-        assert!(said.contains(why), "{said}");
+        assert!(error.contains(expected), "{error}");
     }
 }

@@ -9,74 +9,74 @@ use domicile_api::rights_workflow::Regime;
 use domicile_rules::deadlines::rules::PrivacyRequestKind;
 use jiff::civil::date;
 
-use crate::dates::Received;
-use crate::requests::Request;
-use crate::rows::Fate;
-use crate::settings::{DateOrder, Digits, Facts, RowAction, Settings};
-use crate::{Understood, results, understand};
+use crate::dates::ReceiptTime;
+use crate::requests::ImportedRequest;
+use crate::rows::RowDisposition;
+use crate::settings::{DateOrder, DigitCount, WorkflowContext, RowAction, ImportSettings};
+use crate::{ParsedSpreadsheet, results, parse_spreadsheet};
 
-fn facts() -> Facts {
-    Facts {
+fn test_workflow() -> WorkflowContext {
+    WorkflowContext {
         identifiers: vec!["customerId".to_owned(), "email".to_owned()],
         regimes: vec![Regime::UsCaCcpa, Regime::EuGdpr],
-        needs: vec![(
+        requirements: vec![(
             "accounts".to_owned(),
             IdentifierRequirements::all_of(["customerId".to_owned()]),
         )],
-        days_ago_max: 90,
+        max_age_days: 90,
         now: "2026-12-24T10:00:00Z".parse().unwrap(),
     }
 }
 
-fn read_with(bytes: impl AsRef<[u8]>, settings: &Settings) -> Understood {
-    understand(bytes.as_ref(), settings, &facts()).unwrap_or_else(|e| panic!("{e}"))
+fn parse_with(bytes: impl AsRef<[u8]>, settings: &ImportSettings) -> ParsedSpreadsheet {
+    parse_spreadsheet(bytes.as_ref(), settings, &test_workflow()).unwrap_or_else(|e| panic!("{e}"))
 }
 
-fn read(bytes: impl AsRef<[u8]>) -> Understood {
-    read_with(bytes, &Settings::default())
+fn parse(bytes: impl AsRef<[u8]>) -> ParsedSpreadsheet {
+    parse_with(bytes, &ImportSettings::default())
 }
 
 /// Returns the number of each row, with its request or the reason why it is not submitted.
-fn said(understood: &Understood) -> Vec<(u32, String)> {
-    let short = |fate: &Fate| match fate {
-        Fate::File(request) => request_said(request),
-        Fate::SameAs(row, _) => format!("same as {row}"),
-        Fate::Not(column, why) => format!("{column:?}: {why}"),
-        Fate::Passed(why) => (*why).to_owned(),
+fn row_summaries(spreadsheet: &ParsedSpreadsheet) -> Vec<(u32, String)> {
+    let summarize = |disposition: &RowDisposition| match disposition {
+        RowDisposition::Submit(request) => format_request(request),
+        RowDisposition::Duplicate(row, _) => format!("same as {row}"),
+        RowDisposition::Invalid(column, reason) => format!("{column:?}: {reason}"),
+        RowDisposition::Skipped(reason) => (*reason).to_owned(),
     };
-    understood
+    spreadsheet
         .rows
         .iter()
-        .map(|(row, fate)| (*row, short(fate)))
+        .map(|(row, disposition)| (*row, summarize(disposition)))
         .collect()
 }
 
-fn request_said(request: &Request) -> String {
-    let who = request
+fn format_request(request: &ImportedRequest) -> String {
+    let identifiers = request
         .identifiers
         .iter()
         .flat_map(|(name, values)| values.iter().map(move |v| format!(" {name}={v}")));
-    let Received::On(day) = request.received else {
+    let ReceiptTime::Date(day) = request.received else {
         panic!("expected a date without a time")
     };
-    format!("{} {day}{}", request.kind, who.collect::<String>())
+    format!("{} {day}{}", request.kind, identifiers.collect::<String>())
 }
 
 #[test]
-fn either_alternative_identifier_is_enough() {
+fn accepts_either_alternative_identifier() {
     let system = serde_json::json!({"type": "PostgreSQL", "erase": [
         {"table": "customer", "where": {"id": "customerId"}},
         {"table": "customer", "where": {"email": "email"}},
     ]});
     let system: System<()> = serde_json::from_value(system).unwrap();
-    let facts = Facts {
-        needs: vec![("accounts".to_owned(), system.requirements())],
-        ..facts()
+    let workflow = WorkflowContext {
+        requirements: vec![("accounts".to_owned(), system.requirements())],
+        ..test_workflow()
     };
     let submitted = |text: &str| {
-        let table = understand(text.as_bytes(), &Settings::default(), &facts).unwrap();
-        assert_eq!(doubts(&table), Vec::<String>::new());
-        Vec::from_iter(said(&table).into_iter().map(|(_, request)| request))
+        let spreadsheet = parse_spreadsheet(text.as_bytes(), &ImportSettings::default(), &workflow).unwrap();
+        assert_eq!(offered_choices(&spreadsheet), Vec::<String>::new());
+        Vec::from_iter(row_summaries(&spreadsheet).into_iter().map(|(_, request)| request))
     };
     assert_eq!(
         submitted("email,kind,received\na@example.com,deletion,2026-12-20\n"),
@@ -94,25 +94,25 @@ fn either_alternative_identifier_is_enough() {
 }
 
 /// Returns the choices that each ambiguity offers, as text.
-fn doubts(understood: &Understood) -> Vec<String> {
-    let choices = understood.doubts.iter().map(|d| {
-        let all: Vec<String> = d
-            .settled_by
+fn offered_choices(spreadsheet: &ParsedSpreadsheet) -> Vec<String> {
+    let choices = spreadsheet.ambiguities.iter().map(|d| {
+        let formatted: Vec<String> = d
+            .choices
             .iter()
             .map(|c| format!("{} {}", c.setting, c.value))
             .collect();
-        all.join(", ")
+        formatted.join(", ")
     });
     choices.collect()
 }
 
-const PLAIN: &str = "\
+const SIMPLE_CSV: &str = "\
 customerId,email,request,received
 4711,ada@example.com,deletion,2026-12-03
 4712,bob@example.org,access,2026-12-14
 ";
 
-fn expected(rows: [u32; 2]) -> Vec<(u32, String)> {
+fn expected_rows(rows: [u32; 2]) -> Vec<(u32, String)> {
     let texts = [
         "deletion 2026-12-03 customerId=4711 email=ada@example.com",
         "access 2026-12-14 customerId=4712 email=bob@example.org",
@@ -121,14 +121,14 @@ fn expected(rows: [u32; 2]) -> Vec<(u32, String)> {
 }
 
 #[test]
-fn a_plain_table_leaves_no_doubt() {
-    let understood = read(PLAIN);
-    assert_eq!(said(&understood), expected([2, 3]));
-    assert_eq!(doubts(&understood), Vec::<String>::new());
+fn parses_simple_csv_without_ambiguities() {
+    let spreadsheet = parse(SIMPLE_CSV);
+    assert_eq!(row_summaries(&spreadsheet), expected_rows([2, 3]));
+    assert_eq!(offered_choices(&spreadsheet), Vec::<String>::new());
 }
 
 #[test]
-fn a_table_with_all_that_people_add_says_the_same() {
+fn handles_titles_repeated_headers_duplicates_and_totals() {
     let text = "\
 Löschliste Dezember;;;;;
 Exportiert am 24.12.2026;;;;;
@@ -141,21 +141,21 @@ Exportiert am 24.12.2026;;;;;
 ;4711;ada@example.com;nochmal;löschen;03.12.26
 Summe;2;;;;
 ";
-    let understood = read(text);
-    let mut rows = expected([5, 8]);
+    let spreadsheet = parse(text);
+    let mut rows = expected_rows([5, 8]);
     rows.insert(1, (7, "repeated header row".to_owned()));
-    let found = said(&understood);
-    assert_eq!(found[..3], rows);
-    assert_eq!(found[3], (9, "same as 5".to_owned()));
+    let actual = row_summaries(&spreadsheet);
+    assert_eq!(actual[..3], rows);
+    assert_eq!(actual[3], (9, "same as 5".to_owned()));
     assert!(
-        found[4].1.contains("the request type is missing"),
-        "{found:?}"
+        actual[4].1.contains("the request type is missing"),
+        "{actual:?}"
     );
-    assert_eq!(doubts(&understood), Vec::<String>::new());
+    assert_eq!(offered_choices(&spreadsheet), Vec::<String>::new());
 }
 
 #[test]
-fn nothing_is_guessed() {
+fn reports_ambiguities_instead_of_guessing() {
     let row = "4711,ada@example.com,deletion,03/04/2026\n";
     for (text, expected) in [
         // The date is ambiguous, and no other date in the column resolves it.
@@ -195,55 +195,55 @@ fn nothing_is_guessed() {
             "digits customerId=5, digits customerId=any",
         ),
     ] {
-        let found = doubts(&read(&text));
-        assert!(found.iter().any(|d| d == expected), "{text}: {found:?}");
+        let actual = offered_choices(&parse(&text));
+        assert!(actual.iter().any(|d| d == expected), "{text}: {actual:?}");
     }
     let latin = b"customerId,request,received\nM\xfcller,deletion,2026-12-01\n";
-    assert_eq!(doubts(&read(latin)), ["encoding windows-1252"]);
+    assert_eq!(offered_choices(&parse(latin)), ["encoding windows-1252"]);
 }
 
 #[test]
-fn a_person_settles_what_is_in_doubt() {
+fn settings_resolve_ambiguities() {
     let text = "who;wann;was\n815;03/04/2026;weg damit\n4711;03/04/2026;weg damit\n";
-    let settings = Settings {
+    let settings = ImportSettings {
         columns: [("who", "customerId"), ("B", "received"), ("was", "kind")]
             .map(|(a, b)| (a.to_owned(), b.to_owned()))
             .to_vec(),
-        kinds: vec![("Weg damit".to_owned(), PrivacyRequestKind::Deletion)],
-        dates: Some(DateOrder::DayFirst),
-        digits: vec![("customerId".to_owned(), Digits::Exactly(5))],
-        ..Settings::default()
+        kind_labels: vec![("Weg damit".to_owned(), PrivacyRequestKind::Deletion)],
+        date_order: Some(DateOrder::DayFirst),
+        digits: vec![("customerId".to_owned(), DigitCount::Exactly(5))],
+        ..ImportSettings::default()
     };
-    let facts = Facts {
+    let workflow = WorkflowContext {
         now: "2026-04-05T00:00:00Z".parse().unwrap(),
-        ..facts()
+        ..test_workflow()
     };
-    let understood =
-        understand(text.as_bytes(), &settings, &facts).unwrap_or_else(|e| panic!("{e}"));
-    assert_eq!(doubts(&understood), Vec::<String>::new());
+    let spreadsheet =
+        parse_spreadsheet(text.as_bytes(), &settings, &workflow).unwrap_or_else(|e| panic!("{e}"));
+    assert_eq!(offered_choices(&spreadsheet), Vec::<String>::new());
     assert_eq!(
-        said(&understood),
+        row_summaries(&spreadsheet),
         [
             (2, "deletion 2026-04-03 customerId=00815".to_owned()),
             (3, "deletion 2026-04-03 customerId=04711".to_owned())
         ]
     );
-    let wrong = Settings {
+    let invalid_settings = ImportSettings {
         columns: vec![("whom".to_owned(), "email".to_owned())],
-        ..Settings::default()
+        ..ImportSettings::default()
     };
-    let why = understand(text.as_bytes(), &wrong, &facts)
+    let error = parse_spreadsheet(text.as_bytes(), &invalid_settings, &workflow)
         .err()
         .unwrap()
         .to_string();
     assert!(
-        why.contains("column \"whom\" was not found; available columns: A (who)"),
-        "{why}"
+        error.contains("column \"whom\" was not found; available columns: A (who)"),
+        "{error}"
     );
 }
 
 #[test]
-fn rows_that_can_not_be_filed_say_why_and_keep_no_other_out() {
+fn invalid_rows_report_errors_without_blocking_other_rows() {
     let text = "\
 customerId,email,request,received
 1.23E+15,a@b.example,deletion,2026-12-01
@@ -255,10 +255,10 @@ customerId,email,request,received
 ,a@b.example,opt-out,2026-12-01
 4711,,deletion,2026-12-01
 ";
-    let understood = read(text);
-    assert_eq!(doubts(&understood), Vec::<String>::new());
-    let found = said(&understood);
-    for (row, why) in [
+    let spreadsheet = parse(text);
+    assert_eq!(offered_choices(&spreadsheet), Vec::<String>::new());
+    let actual = row_summaries(&spreadsheet);
+    for (row, expected) in [
         "first digits",
         "not a valid email address",
         "the date is not valid",
@@ -271,45 +271,45 @@ customerId,email,request,received
     .iter()
     .enumerate()
     {
-        assert!(found[row].1.contains(why), "{:?}", found[row]);
+        assert!(actual[row].1.contains(expected), "{:?}", actual[row]);
     }
     assert!(
-        !found
+        !actual
             .iter()
             .take(6)
-            .any(|(_, said)| said.contains("4711") || said.contains("a@b"))
+            .any(|(_, summary)| summary.contains("4711") || summary.contains("a@b"))
     );
 }
 
 #[test]
-fn the_same_row_has_the_same_key_wherever_it_stands() {
+fn idempotency_key_is_independent_of_layout_and_language() {
     let keys = |text: &str| -> Vec<String> {
-        let rows = read(text).rows.into_iter();
-        rows.filter_map(|(_, fate)| match fate {
-            Fate::File(request) => Some(request.key()),
+        let rows = parse(text).rows.into_iter();
+        rows.filter_map(|(_, disposition)| match disposition {
+            RowDisposition::Submit(request) => Some(request.idempotency_key()),
             _ => None,
         })
         .collect()
     };
-    let one = keys(PLAIN);
-    let other = keys(
+    let original = keys(SIMPLE_CSV);
+    let reordered = keys(
         "E-Mail;Kundennummer;Anliegen;Eingang\nbob@example.org;4712;Auskunft;14.12.2026\nada@example.com;4711;Löschung;3.12.2026\n",
     );
-    assert_eq!(one, [other[1].clone(), other[0].clone()]);
+    assert_eq!(original, [reordered[1].clone(), reordered[0].clone()]);
     // The same request on another day is a new request.
-    let later = keys(&PLAIN.replace("12-03", "12-04"));
-    assert_ne!(one[0], later[0]);
-    assert_eq!(one[1], later[1]);
+    let later = keys(&SIMPLE_CSV.replace("12-03", "12-04"));
+    assert_ne!(original[0], later[0]);
+    assert_eq!(original[1], later[1]);
 }
 
 #[test]
-fn a_day_is_that_day_under_every_law() {
-    let understood = read(PLAIN);
-    let Fate::File(request) = &understood.rows[0].1 else {
+fn receipt_timestamp_falls_on_same_date_under_every_law() {
+    let spreadsheet = parse(SIMPLE_CSV);
+    let RowDisposition::Submit(request) = &spreadsheet.rows[0].1 else {
         panic!("expected a request")
     };
-    let facts = facts();
-    let body = request.body("operator", &facts.regimes, facts.now);
+    let workflow = test_workflow();
+    let body = request.to_gateway_body("operator", &workflow.regimes, workflow.now);
     // The end of the day in the French Antilles (the GDPR's time zone here), which is earlier than
     // in California.
     assert_eq!(body["receivedAt"], "2026-12-04T03:59:59Z");
@@ -320,56 +320,56 @@ fn a_day_is_that_day_under_every_law() {
     assert_eq!(body.get("regimes"), None);
     let early = "2026-12-03T09:00:00Z".parse().unwrap();
     assert_eq!(
-        request.body("operator", &facts.regimes, early)["receivedAt"],
+        request.to_gateway_body("operator", &workflow.regimes, early)["receivedAt"],
         "2026-12-03T09:00:00Z"
     );
 }
 
 #[test]
-fn results_are_the_table_with_three_columns_more() {
+fn results_file_appends_three_columns() {
     let text = "Liste;;\n\ncustomerId;Notiz;Eingang\n4711;=1+1;03.12.2026\n4712;\"a;\"\"b\"\"\";04.12.2026\n";
-    let settings = Settings {
+    let settings = ImportSettings {
         kind: Some(PrivacyRequestKind::Deletion),
-        ..Settings::default()
+        ..ImportSettings::default()
     };
-    let understood = read_with(text, &settings);
-    let outcome = results::Outcome {
+    let spreadsheet = parse_with(text, &settings);
+    let outcome = results::RowOutcome {
         reference: "id-1".to_owned(),
         result: "filed".to_owned(),
         reason: String::new(),
     };
     let outcomes = [(4, outcome)].into();
-    let written = results::write(&understood.grid, understood.header, ';', &outcomes).unwrap();
+    let written = results::write_results(&spreadsheet.grid, spreadsheet.header, ';', &outcomes).unwrap();
     let expected = "\u{feff}Liste;;;;;\n;;;;;\ncustomerId;Notiz;Eingang;reference;result;reason\n\
         4711;'=1+1;03.12.2026;id-1;filed;\n4712;\"a;\"\"b\"\"\";04.12.2026;;;\n";
     assert_eq!(String::from_utf8(written.clone()).unwrap(), expected);
     // The results file can be imported again without gaining more columns.
-    let again = read_with(&written, &settings);
-    assert_eq!(said(&again), said(&understood));
+    let reimported = parse_with(&written, &settings);
+    assert_eq!(row_summaries(&reimported), row_summaries(&spreadsheet));
     assert_eq!(
-        results::write(&again.grid, again.header, ';', &outcomes).unwrap(),
+        results::write_results(&reimported.grid, reimported.header, ';', &outcomes).unwrap(),
         written
     );
 }
 
 #[test]
-fn hidden_rows_are_asked_about() {
-    let hidden = books::xlsx(&books::Sheet {
+fn hidden_rows_need_a_decision() {
+    let hidden = books::xlsx(&books::SheetXml {
         rows: "<row r=\"1\"><c r=\"A1\" t=\"inlineStr\"><is><t>customerId</t></is></c></row><row r=\"2\"><c r=\"A2\"><v>4711</v></c></row>\
             <row r=\"3\" hidden=\"1\"><c r=\"A3\"><v>4712</v></c></row>".to_owned(),
-        ..books::Sheet::default()
+        ..books::SheetXml::default()
     });
-    let mut settings = Settings {
+    let mut settings = ImportSettings {
         kind: Some(PrivacyRequestKind::Deletion),
         received: Some(date(2026, 12, 1)),
-        ..Settings::default()
+        ..ImportSettings::default()
     };
     assert_eq!(
-        doubts(&read_with(&hidden, &settings)),
+        offered_choices(&parse_with(&hidden, &settings)),
         ["hidden-rows file, hidden-rows leave-out"]
     );
-    settings.hidden = Some(RowAction::LeaveOut);
-    let understood = read_with(&hidden, &settings);
-    assert_eq!(doubts(&understood), Vec::<String>::new());
-    assert_eq!(said(&understood)[1], (3, "hidden".to_owned()));
+    settings.hidden_rows = Some(RowAction::Skip);
+    let spreadsheet = parse_with(&hidden, &settings);
+    assert_eq!(offered_choices(&spreadsheet), Vec::<String>::new());
+    assert_eq!(row_summaries(&spreadsheet)[1], (3, "hidden".to_owned()));
 }

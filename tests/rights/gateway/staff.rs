@@ -4,8 +4,8 @@ use axum::body::Body;
 use axum::http::Request;
 use domicile::api::rights_desk::RequestKind;
 use domicile::cli::file::filing::AWAITING_APPROVAL;
-use domicile::table::settings::{Facts, Settings};
-use domicile::table::understand;
+use domicile::table::settings::{WorkflowContext, ImportSettings};
+use domicile::table::parse_spreadsheet;
 
 use super::bed::Gateway;
 use super::*;
@@ -68,18 +68,18 @@ async fn a_clerks_spreadsheet_is_audited_and_waits_for_a_lead() {
             .targets
             .iter()
             .map(|t| (t.name.clone(), t.system.requirements()));
-        let facts = Facts {
+        let facts = WorkflowContext {
             identifiers: workflow.identifiers.clone(),
             regimes: workflow.regimes.clone(),
-            needs: needs.collect(),
-            days_ago_max: 90,
+            requirements: needs.collect(),
+            max_age_days: 90,
             now: Timestamp::now(),
         };
         let received = (facts.now - 48.hours()).strftime("%Y-%m-%d");
         let csv = format!(
             "Customer ID,Email,Request,Received\nc-30,person30@example.com,deletion,{received}\n"
         );
-        let sheet = understand(csv.as_bytes(), &Settings::default(), &facts).unwrap();
+        let sheet = parse_spreadsheet(csv.as_bytes(), &ImportSettings::default(), &facts).unwrap();
         let first = table::file(&sheet, gateway.client("clerk-token"), &facts, false).await;
         let outcome = first.outcomes.values().next().unwrap();
         assert_eq!(

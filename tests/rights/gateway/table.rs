@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use domicile::cli::file::filing::{self, Answer, Terms};
 use domicile::ledger::model::PrivacyRequestKind;
-use domicile::table::settings::{Facts, Settings};
-use domicile::table::{Understood, results, understand};
+use domicile::table::settings::{WorkflowContext, ImportSettings};
+use domicile::table::{ParsedSpreadsheet, results, parse_spreadsheet};
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
@@ -14,9 +14,9 @@ use super::*;
 /// Submits a spreadsheet as the CLI does, but through the test client. With `drop_first_response`,
 /// the first response is lost after the gateway has processed the call.
 pub(super) async fn file(
-    table: &Understood,
+    table: &ParsedSpreadsheet,
     client: client::Client,
-    facts: &Facts,
+    facts: &WorkflowContext,
     answers_get_lost: bool,
 ) -> filing::Filed {
     let client = Mutex::new(client);
@@ -45,25 +45,25 @@ async fn a_table_is_filed_once_however_often_it_is_sent() {
         let workflow = bed.workflow();
         let now = Timestamp::now();
         let needs = workflow.targets.iter().map(|t| (t.name.clone(), t.system.requirements()));
-        let facts = Facts {
+        let facts = WorkflowContext {
             identifiers: workflow.identifiers.clone(),
             regimes: workflow.regimes.clone(),
-            needs: needs.collect(),
-            days_ago_max: 90,
+            requirements: needs.collect(),
+            max_age_days: 90,
             now,
         };
         let today = now.strftime("%d.%m.%Y");
         // More rows than one bulk call accepts, with one data subject listed twice.
         let people = (0..1200).map(|n| format!("{CANARY}-{n};{n}@{CANARY}.example;Löschung;{today}\n"));
         let text = format!("Liste\n\nKundennummer;E-Mail;Art;Eingang\n{}{CANARY}-0;0@{CANARY}.example;löschen;{today}\n;nobody;;\n", people.collect::<String>());
-        let read = |text: &str| understand(text.as_bytes(), &Settings::default(), &facts).unwrap();
+        let read = |text: &str| parse_spreadsheet(text.as_bytes(), &ImportSettings::default(), &facts).unwrap();
         let table = read(&text);
-        assert!(table.doubts.is_empty(), "{:?}", table.doubts);
+        assert!(table.ambiguities.is_empty(), "{:?}", table.ambiguities);
 
         let first = file(&table, gateway.client("forms-token"), &facts, true).await;
         assert_eq!(first.stopped, None);
         assert_eq!(count(&bed).await, 1200);
-        let outcomes = results::of_all_rows(&table, &first.outcomes, "");
+        let outcomes = results::outcomes_by_row(&table, &first.outcomes, "");
         assert_eq!(outcomes[&1204].result, "same as row 4");
         assert_eq!(outcomes[&1204].reference, outcomes[&4].reference);
         assert_eq!(outcomes[&1205].result, "not filed");

@@ -12,12 +12,12 @@ use domicile_ledger::model::PrivacyRequestKind;
 use domicile_ledger::workflow_file::Workflow;
 use domicile_rights::gateway::problem::{Fault, ProblemKind};
 use domicile_rules::deadlines::receipt_date;
-use domicile_table::dates::Received;
+use domicile_table::dates::ReceiptTime;
 use domicile_table::grid::Cell;
-use domicile_table::requests::Request;
-use domicile_table::settings::Digits;
-use domicile_table::values::values;
-use domicile_table::words::Writing;
+use domicile_table::requests::ImportedRequest;
+use domicile_table::settings::DigitCount;
+use domicile_table::values::parse_identifier_values;
+use domicile_table::words::IdentifierFormat;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ToSpan as _};
@@ -146,30 +146,30 @@ impl SubmissionForm {
         }
         let received = self.parse_received(now).unwrap_or_else(|message| {
             errors.push(FieldError::new("received", message));
-            Received::At(now)
+            ReceiptTime::Timestamp(now)
         });
         let identifiers = self.parse_identifiers(workflow, &mut errors);
         let Some(kind) = kind.filter(|_| errors.is_empty()) else {
             return Err(errors);
         };
-        let request = Request {
+        let request = ImportedRequest {
             kind,
             laws,
             identifiers: identifiers.into(),
             received,
             message: (!self.message.trim().is_empty()).then(|| self.message.clone()),
         };
-        let mut body = request.body(&self.channel, &workflow.regimes, now);
+        let mut body = request.to_gateway_body(&self.channel, &workflow.regimes, now);
         if needs_approval(kind, &request.laws) {
             body["needsApproval"] = true.into();
         }
         Ok(body)
     }
 
-    fn parse_received(&self, now: Timestamp) -> Result<Received, &'static str> {
+    fn parse_received(&self, now: Timestamp) -> Result<ReceiptTime, &'static str> {
         let day = self.received.trim();
         if day.is_empty() {
-            return Ok(Received::At(now));
+            return Ok(ReceiptTime::Timestamp(now));
         }
         let day: Date = day
             .parse()
@@ -179,7 +179,7 @@ impl SubmissionForm {
         if day > latest {
             return Err("the date received cannot be in the future");
         }
-        Ok(Received::On(day))
+        Ok(ReceiptTime::Date(day))
     }
 
     fn parse_identifiers(
@@ -191,9 +191,9 @@ impl SubmissionForm {
         let mut identifiers: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for name in &workflow.identifiers {
             let text = self.identifiers.get(name).map_or("", String::as_str);
-            let format = Writing::of(name);
+            let format = IdentifierFormat::from_name(name);
             for line in text.split(['\n', '\r']) {
-                match values(&Cell::text(line), format, Some(Digits::Any)) {
+                match parse_identifier_values(&Cell::from_text(line), format, Some(DigitCount::Any)) {
                     Ok(parsed) if parsed.is_empty() => {}
                     Ok(parsed) => identifiers.entry(name.clone()).or_default().extend(parsed),
                     Err(message) => errors.push(FieldError::new(format!("{IDENTIFIER_FIELD_PREFIX}{name}"), message)),

@@ -3,9 +3,9 @@
 //! `keep.SETTING` repeats an answer from an earlier page, `column.N` maps a column, and
 //! `say.SETTING.N` answers a question.
 
-use domicile_table::selection::describe_rows;
-use domicile_table::settings::Settings;
-use domicile_table::{Understood, grid::letters};
+use domicile_table::selection::describe_row_group;
+use domicile_table::settings::ImportSettings;
+use domicile_table::{ParsedSpreadsheet, grid::column_letters};
 use sha2::{Digest as _, Sha256};
 
 use super::shown::display_date;
@@ -49,10 +49,10 @@ impl ImportChoices {
     }
 
     /// Returns the parser settings. Fails on an unknown setting or an invalid value.
-    pub(super) fn to_settings(&self) -> Result<Settings, String> {
-        let mut settings = Settings::default();
+    pub(super) fn to_settings(&self) -> Result<ImportSettings, String> {
+        let mut settings = ImportSettings::default();
         for (setting, value) in &self.0 {
-            settings.choose(setting, value)?;
+            settings.apply(setting, value)?;
         }
         Ok(settings)
     }
@@ -60,7 +60,7 @@ impl ImportChoices {
     /// Returns the meaning that the user selected for a column.
     pub(super) fn column_mapping(&self, index: usize) -> Option<&str> {
         let mut mappings = self.values("column");
-        let column_key = letters(index);
+        let column_key = column_letters(index);
         let found = mappings.find_map(|value| value.rsplit_once('=').filter(|(key, _)| *key == column_key));
         found.map(|(_, meaning)| meaning)
     }
@@ -92,7 +92,7 @@ impl ImportChoices {
 pub(super) fn describe_choice(
     setting: &str,
     value: &str,
-    sheet: Option<&Understood>,
+    sheet: Option<&ParsedSpreadsheet>,
     labels: &IdentifierLabels,
 ) -> String {
     let (key, selection) = value.rsplit_once('=').unwrap_or(("", value));
@@ -101,8 +101,8 @@ pub(super) fn describe_choice(
         ("dates", _) => "Month first, as in 12/31/2026".to_owned(),
         ("hidden-rows", "file") => "Include hidden rows".to_owned(),
         ("hidden-rows", _) => "Skip hidden rows".to_owned(),
-        ("rows", _) if selection == "file" => format!("Submit {}", describe_rows(key)),
-        ("rows", _) => format!("Skip {}", describe_rows(key)),
+        ("rows", _) if selection == "file" => format!("Submit {}", describe_row_group(key)),
+        ("rows", _) => format!("Skip {}", describe_row_group(key)),
         ("header", "0") => "No header row: the first row is a request".to_owned(),
         ("header", row) => format!("The column names are in row {row}"),
         ("received", day) => format!("Received on {}", display_date(day.to_owned())),
@@ -114,7 +114,7 @@ pub(super) fn describe_choice(
         ("digits", _) => format!("{key} has {selection} digits: restore the leading zeros"),
         ("column", _) => {
             let columns = sheet.map(|sheet| sheet.columns.iter());
-            let column = columns.and_then(|mut remaining| remaining.find(|c| letters(c.at) == key));
+            let column = columns.and_then(|mut remaining| remaining.find(|c| column_letters(c.index) == key));
             let title = column.map_or_else(|| key.to_owned(), |column| column.title());
             format!("Column {title}: {}", column_label(selection, labels))
         }
@@ -147,7 +147,7 @@ pub(super) fn kind_label(kind: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use domicile_table::settings::{DateOrder, Digits};
+    use domicile_table::settings::{DateOrder, DigitCount};
 
     use super::*;
 
@@ -175,12 +175,12 @@ mod tests {
             (Some("email"), Some("kind"), None)
         );
         let settings = parsed.to_settings().unwrap();
-        assert_eq!(settings.dates, Some(DateOrder::MonthFirst));
+        assert_eq!(settings.date_order, Some(DateOrder::MonthFirst));
         assert_eq!(settings.digits.len(), 2);
         assert!(
             settings
                 .digits
-                .contains(&("customerId".to_owned(), Digits::Exactly(8)))
+                .contains(&("customerId".to_owned(), DigitCount::Exactly(8)))
         );
         let answers: Vec<_> = parsed.answers().collect();
         assert_eq!(answers.len(), 3, "{answers:?}");

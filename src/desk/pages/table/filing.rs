@@ -19,10 +19,10 @@ use domicile_rights::gateway::delivery::DeliveryTracker;
 use domicile_rights::gateway::preparation::{PreparedSubmission, scoped_idempotency_key, prepare_submission};
 use domicile_rights::gateway::problem::Problem;
 use domicile_rights::gateway::validate::SubmissionMode as Way;
-use domicile_table::Understood;
-use domicile_table::requests::Request;
-use domicile_table::results::{self, Outcome, Submissions};
-use domicile_table::rows::Fate;
+use domicile_table::ParsedSpreadsheet;
+use domicile_table::requests::ImportedRequest;
+use domicile_table::results::{self, RowOutcome, SubmissionOutcomes};
+use domicile_table::rows::RowDisposition;
 use futures::{FutureExt as _, stream};
 use jiff::Timestamp;
 use tokio::sync::OwnedSemaphorePermit;
@@ -48,13 +48,13 @@ pub(super) struct ImportJob {
     desk: Arc<Desk>,
     user: User,
     keyring: Keyring,
-    sheet: Arc<Understood>,
+    sheet: Arc<ParsedSpreadsheet>,
     channel: String,
     /// The indices of the rows that are to be submitted.
     request_indices: Vec<usize>,
     /// How many of `request_indices` have been processed.
     processed: usize,
-    outcomes: Submissions,
+    outcomes: SubmissionOutcomes,
     /// Set when a ledger call fails.
     aborted: bool,
 }
@@ -95,11 +95,11 @@ impl ImportJob {
         desk: Arc<Desk>,
         user: User,
         keyring: Keyring,
-        sheet: Understood,
+        sheet: ParsedSpreadsheet,
         channel: String,
     ) -> Self {
         let rows = sheet.rows.iter().enumerate();
-        let requests = rows.filter(|(_, (_, disposition))| matches!(disposition, Fate::File(_)));
+        let requests = rows.filter(|(_, (_, disposition))| matches!(disposition, RowDisposition::Submit(_)));
         Self {
             desk,
             user,
@@ -108,7 +108,7 @@ impl ImportJob {
             request_indices: requests.map(|(index, _)| index).collect(),
             sheet: Arc::new(sheet),
             processed: 0,
-            outcomes: Submissions::new(),
+            outcomes: SubmissionOutcomes::new(),
             aborted: false,
         }
     }
@@ -153,7 +153,7 @@ impl ImportJob {
         let prepared = spawn_blocking(move || {
             let rows = batch.iter().filter_map(|index| sheet.rows.get(*index));
             let requests = rows.filter_map(|(row, disposition)| match disposition {
-                Fate::File(request) => Some((*row, request)),
+                RowDisposition::Submit(request) => Some((*row, request)),
                 _ => None,
             });
             let numbered = requests.enumerate();
@@ -214,13 +214,13 @@ impl ImportJob {
         });
         let page = spawn_blocking(move || {
             let unsent_reason = "the ledger did not respond: import the spreadsheet again";
-            let row_results = results::of_all_rows(&sheet, &outcomes, unsent_reason);
+            let row_results = results::outcomes_by_row(&sheet, &outcomes, unsent_reason);
             let separator = sheet.separator.unwrap_or(',');
-            let text = results::write(&sheet.grid, sheet.header, separator, &row_results)?;
+            let text = results::write_results(&sheet.grid, sheet.header, separator, &row_results)?;
             let payload = carried::encrypt(&keyring, PayloadKind::Results, &user_name, &text)?;
             let retry_form = retry_form.as_ref();
             let retry_form = retry_form.map(|(fields, payload)| (fields.as_slice(), payload.as_str()));
-            let requests = results::of_all_requests(&sheet, &outcomes, unsent_reason);
+            let requests = results::outcomes_by_request(&sheet, &outcomes, unsent_reason);
             anyhow::Ok(results_page(&sheet, &outcomes, &requests, payload, retry_form).render()?)
         });
         match page.await {
@@ -256,22 +256,22 @@ impl ResponseStream {
 fn prepare_row(
     desk: &Desk,
     keyring: &Keyring,
-    request: &Request,
+    request: &ImportedRequest,
     channel: &str,
     n: usize,
 ) -> Result<PreparedSubmission, Problem> {
-    let mut body = request.body(channel, &desk.workflow.regimes, Timestamp::now());
+    let mut body = request.to_gateway_body(channel, &desk.workflow.regimes, Timestamp::now());
     if desk.requires_two_person_approval(request.kind, &request.laws) {
         body["needsApproval"] = true.into();
     }
     // Use the same idempotency key as `kubectl domicile file`, so that imports through the desk and
     // the CLI deduplicate against each other.
     let client = format!("user/system:serviceaccount:{}:{FRONT_DESK}", desk.namespace);
-    let key = scoped_idempotency_key(&client, &request.key());
+    let key = scoped_idempotency_key(&client, &request.idempotency_key());
     prepare_submission(body, Way::Bulk(n), Some(key), &desk.workflow, keyring)
 }
 
-fn row_outcome(submit_result: SubmitResult, prepared: &PreparedSubmission) -> Outcome {
+fn row_outcome(submit_result: SubmitResult, prepared: &PreparedSubmission) -> RowOutcome {
     let id = prepared.submission.id;
     let (reference, result) = match submit_result {
         SubmitResult::Duplicate(existing_id) if existing_id != id => (existing_id, "filed before"),
@@ -281,15 +281,15 @@ fn row_outcome(submit_result: SubmitResult, prepared: &PreparedSubmission) -> Ou
             return not_submitted(existing_id.to_string(), message.to_owned());
         }
     };
-    Outcome {
+    RowOutcome {
         reference: reference.to_string(),
         result: result.to_owned(),
         reason: String::new(),
     }
 }
 
-fn not_submitted(reference: String, reason: String) -> Outcome {
-    Outcome {
+fn not_submitted(reference: String, reason: String) -> RowOutcome {
+    RowOutcome {
         reference,
         result: "not filed".to_owned(),
         reason,
@@ -297,16 +297,16 @@ fn not_submitted(reference: String, reason: String) -> Outcome {
 }
 
 fn results_page<'a>(
-    sheet: &Understood,
-    outcomes: &Submissions,
-    row_results: &[(u32, Outcome)],
+    sheet: &ParsedSpreadsheet,
+    outcomes: &SubmissionOutcomes,
+    row_results: &[(u32, RowOutcome)],
     payload: String,
     retry_form: Option<(&'a [(String, String)], &'a str)>,
 ) -> ResultsPage<'a> {
     let count = |result: &str| outcomes.values().filter(|o| o.result == result).count();
     let (submitted, already_submitted) = (count("filed"), count("filed before"));
     let candidates = sheet.rows.iter();
-    let candidates = candidates.filter(|(_, disposition)| matches!(disposition, Fate::File(_) | Fate::Not(..)));
+    let candidates = candidates.filter(|(_, disposition)| matches!(disposition, RowDisposition::Submit(_) | RowDisposition::Invalid(..)));
     // Rows that need attention come first.
     let (failed, others): (Vec<_>, Vec<_>) = row_results.iter().partition(|(_, o)| o.result == "not filed");
     let rows = failed.into_iter().chain(others).take(MAX_DISPLAYED_ROWS);
@@ -321,7 +321,7 @@ fn results_page<'a>(
     }
 }
 
-fn result_row((row, outcome): &(u32, Outcome)) -> ResultRow {
+fn result_row((row, outcome): &(u32, RowOutcome)) -> ResultRow {
     ResultRow {
         row: *row,
         // The values in the results file are an interface, which the CLI shares.

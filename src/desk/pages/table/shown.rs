@@ -6,13 +6,13 @@
 use domicile_api::rights_workflow::Regime;
 use domicile_ledger::model::Channel;
 use domicile_rules::deadlines::rules;
-use domicile_table::Understood;
-use domicile_table::columns::{Column, Meaning};
-use domicile_table::grid::letters;
-use domicile_table::kinds::{known, unknown};
-use domicile_table::samples::Sample;
-use domicile_table::settings::{self, Doubt, Settings};
-use domicile_table::summary::Summary;
+use domicile_table::ParsedSpreadsheet;
+use domicile_table::columns::{Column, ColumnRole};
+use domicile_table::grid::column_letters;
+use domicile_table::kinds::{recognized_labels, unrecognized_labels};
+use domicile_table::samples::RequestSample;
+use domicile_table::settings::{self, Ambiguity, ImportSettings};
+use domicile_table::summary::ImportSummary;
 
 use super::choices::{ImportChoices, kind_label, column_label, describe_choice};
 use crate::dates::format_date;
@@ -90,7 +90,7 @@ pub(super) struct SheetPreview {
     pub(super) submittable_count: usize,
     pub(super) kind_counts: String,
     pub(super) date_range: Option<(String, String)>,
-    pub(super) samples: Vec<Sample>,
+    pub(super) samples: Vec<RequestSample>,
     pub(super) duplicate_count: usize,
     pub(super) skipped_count: usize,
     pub(super) invalid_count: usize,
@@ -100,29 +100,29 @@ pub(super) struct SheetPreview {
 
 impl SheetPreview {
     pub(super) fn new(
-        sheet: &Understood,
+        sheet: &ParsedSpreadsheet,
         choices: &ImportChoices,
-        settings: &Settings,
+        settings: &ImportSettings,
         identifiers: &[String],
         labels: &say::IdentifierLabels,
     ) -> Self {
         let summary = sheet.summary();
-        let is_relevant = |column: &&Column| column.name.is_some() || column.meaning != Meaning::Unused;
+        let is_relevant = |column: &&Column| column.name.is_some() || column.role != ColumnRole::Unused;
         let columns = sheet.columns.iter().filter(is_relevant);
         let column_count = columns.clone().count();
-        let kinds = summary.kinds.iter();
+        let kinds = summary.requests_by_type.iter();
         let kinds = kinds.map(|(kind, n)| format!("{}: {n}", kind_label(kind)));
         let kinds: Vec<String> = kinds.collect();
         let (unknown_values, known_values) = match settings.kind {
             None => (
-                unknown(sheet, &settings.kinds),
-                known(sheet, &settings.kinds),
+                unrecognized_labels(sheet, &settings.kind_labels),
+                recognized_labels(sheet, &settings.kind_labels),
             ),
             Some(_) => Default::default(),
         };
         let offset = unknown_values.len();
         Self {
-            format: sheet.read_as.join(", "),
+            format: sheet.format_details.join(", "),
             row_count: sheet.row_count(),
             header_row: sheet.header,
             columns: columns
@@ -143,16 +143,16 @@ impl SheetPreview {
                     kind_question(offset + n, value, &labels.collect::<Vec<_>>().join(" and "))
                 })
                 .collect(),
-            submittable_count: summary.to_file(),
+            submittable_count: summary.request_count(),
             kind_counts: kinds.join(", "),
             samples: sheet.samples(),
-            duplicate_count: summary.same,
-            skipped_count: summary.passed,
-            invalid_count: summary.not_filed(),
+            duplicate_count: summary.duplicates,
+            skipped_count: summary.skipped,
+            invalid_count: summary.invalid_count(),
             errors: row_errors(&summary),
-            has_more_errors: summary.refused.len() > MAX_DISPLAYED_ERRORS,
+            has_more_errors: summary.invalid.len() > MAX_DISPLAYED_ERRORS,
             date_range: summary
-                .days
+                .date_range
                 .map(|(offset, last)| (display_date(offset), display_date(last))),
         }
     }
@@ -169,9 +169,9 @@ fn column_mapping(
     identifiers: &[String],
     labels: &say::IdentifierLabels,
 ) -> ColumnMapping {
-    let column_key = letters(column.at);
-    let selected = choices.column_mapping(column.at);
-    let detected = column.meaning.keyword();
+    let column_key = column_letters(column.index);
+    let selected = choices.column_mapping(column.index);
+    let detected = column.role.keyword();
     // Unless the user has selected a meaning, it is detected again on each parse.
     let mut options = match selected {
         None => vec![FormOption::new("", column_label(detected, labels), true)],
@@ -189,7 +189,7 @@ fn column_mapping(
     }));
     ColumnMapping {
         title: column.title(),
-        field: format!("column.{}", column.at),
+        field: format!("column.{}", column.index),
         options,
     }
 }
@@ -209,8 +209,8 @@ fn kind_question(n: usize, value: &str, default_label: &str) -> Question {
     }
 }
 
-fn row_errors(summary: &Summary<'_>) -> Vec<RowErrorGroup> {
-    let groups = summary.refused.iter().take(MAX_DISPLAYED_ERRORS);
+fn row_errors(summary: &ImportSummary<'_>) -> Vec<RowErrorGroup> {
+    let groups = summary.invalid.iter().take(MAX_DISPLAYED_ERRORS);
     groups.map(|group| {
         let first_rows: Vec<String> = group.rows.iter().take(5).map(u32::to_string).collect();
         let more = match group.rows.len().saturating_sub(5) {
@@ -228,7 +228,7 @@ fn row_errors(summary: &Summary<'_>) -> Vec<RowErrorGroup> {
                 .column
                 .map(|c| format!("column {}", c.title()))
                 .unwrap_or_default(),
-            message: group.why.to_owned(),
+            message: group.reason.to_owned(),
         }
     })
     .collect()
@@ -236,18 +236,18 @@ fn row_errors(summary: &Summary<'_>) -> Vec<RowErrorGroup> {
 
 /// Returns the questions that resolve the ambiguities.
 pub(super) fn ambiguity_questions(
-    ambiguities: &[Doubt],
-    sheet: Option<&Understood>,
+    ambiguities: &[Ambiguity],
+    sheet: Option<&ParsedSpreadsheet>,
     labels: &say::IdentifierLabels,
 ) -> Vec<Question> {
     // A form field holds one setting, so each alternative setting gets a question of its own.
     let alternatives = ambiguities.iter().flat_map(|ambiguity| {
         let mut settings = ambiguity
-            .settled_by
+            .choices
             .chunk_by(|left, right| left.setting == right.setting);
-        let first: &[settings::Choice] = settings.next().unwrap_or_default();
+        let first: &[settings::SettingChoice] = settings.next().unwrap_or_default();
         let others = settings.map(|options| ("Or, for all rows:", options));
-        std::iter::once((ambiguity.what.as_str(), first)).chain(others)
+        std::iter::once((ambiguity.message.as_str(), first)).chain(others)
     });
     alternatives
         .enumerate()
@@ -285,7 +285,7 @@ pub(super) fn ambiguity_questions(
 /// Returns the answers that the user gave on earlier pages.
 pub(super) fn previous_answers(
     choices: &ImportChoices,
-    sheet: Option<&Understood>,
+    sheet: Option<&ParsedSpreadsheet>,
     labels: &say::IdentifierLabels,
 ) -> Vec<PreviousAnswer> {
     let answers = choices.answers();

@@ -8,7 +8,7 @@ use axum::body::Bytes;
 use axum::extract::Request;
 use axum::http::{StatusCode, header};
 use axum::response::Response;
-use domicile_table::grid::BYTES_MAX;
+use domicile_table::grid::MAX_FILE_BYTES;
 use multer::{Constraints, Multipart, SizeLimit};
 use tokio::time::timeout;
 
@@ -16,7 +16,7 @@ use super::IMPORT_PATH;
 use crate::pages::notice::Notice;
 
 /// The maximum file size after Base64 encoding, plus room for the encryption overhead.
-const MAX_PAYLOAD_BYTES: u64 = (BYTES_MAX as u64 / 3 + 1) * 4 + (1 << 20);
+const MAX_PAYLOAD_BYTES: u64 = (MAX_FILE_BYTES as u64 / 3 + 1) * 4 + (1 << 20);
 /// The limit for each of the other fields.
 const MAX_FIELD_BYTES: u64 = 64 << 10;
 pub const MAX_FORM_BYTES: u64 = MAX_PAYLOAD_BYTES + (4 << 20);
@@ -57,7 +57,7 @@ pub(super) async fn read_form(request: Request) -> Result<ImportForm, Box<Respon
     let sizes = SizeLimit::new()
         .whole_stream(MAX_FORM_BYTES)
         .per_field(MAX_FIELD_BYTES)
-        .for_field("file", BYTES_MAX as u64)
+        .for_field("file", MAX_FILE_BYTES as u64)
         .for_field("carried", MAX_PAYLOAD_BYTES);
     let constraints = Constraints::new().size_limit(sizes);
     let body = request.into_body().into_data_stream();
@@ -88,7 +88,7 @@ async fn collect_fields(mut multipart: Multipart<'_>) -> multer::Result<ImportFo
 fn too_large() -> Box<Response> {
     let message = format!(
         "The maximum file size is {} MiB. Split the spreadsheet and import each part, or remove the columns that are not needed.",
-        BYTES_MAX >> 20
+        MAX_FILE_BYTES >> 20
     );
     error_page("The file is too large", message, StatusCode::PAYLOAD_TOO_LARGE)
 }
