@@ -15,56 +15,56 @@ use tokio::sync::Notify;
 pub struct Arrival {
     /// Unique sequence number. For a commit, this is the value of its row.
     pub number: u64,
-    pub moment: Instant,
+    pub scheduled_at: Instant,
 }
 
 /// A FIFO queue of due commits or requests.
 #[derive(Debug, Default)]
-pub struct Arrivals {
-    waiting: Mutex<VecDeque<Arrival>>,
-    more: Notify,
+pub struct ArrivalQueue {
+    queue: Mutex<VecDeque<Arrival>>,
+    notify: Notify,
 }
 
-impl Arrivals {
+impl ArrivalQueue {
     /// Enqueues `arrival`, and removes and returns the entries that have waited longer than
     /// `max_wait`.
     #[must_use]
-    pub fn add(&self, arrival: Arrival, patience: Duration) -> Vec<Arrival> {
-        let mut waiting = self.waiting();
-        let fresh = waiting.partition_point(|old| old.moment + patience < arrival.moment);
-        let given_up = waiting.drain(..fresh).collect();
-        waiting.push_back(arrival);
-        drop(waiting);
+    pub fn push(&self, arrival: Arrival, max_wait: Duration) -> Vec<Arrival> {
+        let mut queue = self.lock_queue();
+        let first_unexpired = queue.partition_point(|old| old.scheduled_at + max_wait < arrival.scheduled_at);
+        let expired = queue.drain(..first_unexpired).collect();
+        queue.push_back(arrival);
+        drop(queue);
         // Wake the most recent waiter, which already has a session, so that no more sessions are
         // opened than needed.
-        self.more.notify_last();
-        given_up
+        self.notify.notify_last();
+        expired
     }
 
     /// Waits for the next entry and dequeues it.
-    pub async fn next(&self) -> Arrival {
-        self.wait(VecDeque::pop_front).await
+    pub async fn pop(&self) -> Arrival {
+        self.wait_for(VecDeque::pop_front).await
     }
 
     /// Waits until the queue is not empty.
-    pub async fn is_due(&self) {
-        self.wait(|waiting| waiting.front().copied()).await;
+    pub async fn wait_until_nonempty(&self) {
+        self.wait_for(|queue| queue.front().copied()).await;
     }
 
-    async fn wait(&self, look: impl Fn(&mut VecDeque<Arrival>) -> Option<Arrival>) -> Arrival {
+    async fn wait_for(&self, try_get: impl Fn(&mut VecDeque<Arrival>) -> Option<Arrival>) -> Arrival {
         loop {
-            let mut more = std::pin::pin!(self.more.notified());
+            let mut notified = std::pin::pin!(self.notify.notified());
             // Register before checking the queue, so that a concurrent push is not missed.
-            more.as_mut().enable();
-            if let Some(arrival) = look(&mut self.waiting()) {
+            notified.as_mut().enable();
+            if let Some(arrival) = try_get(&mut self.lock_queue()) {
                 return arrival;
             }
-            more.await;
+            notified.await;
         }
     }
 
-    fn waiting(&self) -> MutexGuard<'_, VecDeque<Arrival>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_queue(&self) -> MutexGuard<'_, VecDeque<Arrival>> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -73,25 +73,25 @@ mod tests {
     use super::*;
     use futures::FutureExt as _;
 
-    const PATIENCE: Duration = Duration::from_secs(1);
+    const MAX_WAIT: Duration = Duration::from_secs(1);
 
     #[tokio::test]
-    async fn each_is_given_out_once_and_none_waits_for_long() {
-        let arrivals = Arrivals::default();
-        let begin = Instant::now();
+    async fn dequeues_each_entry_once_and_expires_old_ones() {
+        let arrivals = ArrivalQueue::default();
+        let start = Instant::now();
         let due = |number, millis| Arrival {
             number,
-            moment: begin + Duration::from_millis(millis),
+            scheduled_at: start + Duration::from_millis(millis),
         };
-        assert_eq!(arrivals.next().now_or_never(), None);
-        assert_eq!(arrivals.is_due().now_or_never(), None);
-        assert!(arrivals.add(due(0, 0), PATIENCE).is_empty());
-        assert!(arrivals.add(due(1, 500), PATIENCE).is_empty());
-        let old = arrivals.add(due(2, 1200), PATIENCE);
-        assert_eq!(old, [due(0, 0)]);
-        assert!(arrivals.is_due().now_or_never().is_some());
-        assert_eq!(arrivals.next().await, due(1, 500));
-        assert_eq!(arrivals.next().await, due(2, 1200));
-        assert_eq!(arrivals.next().now_or_never(), None);
+        assert_eq!(arrivals.pop().now_or_never(), None);
+        assert_eq!(arrivals.wait_until_nonempty().now_or_never(), None);
+        assert!(arrivals.push(due(0, 0), MAX_WAIT).is_empty());
+        assert!(arrivals.push(due(1, 500), MAX_WAIT).is_empty());
+        let expired = arrivals.push(due(2, 1200), MAX_WAIT);
+        assert_eq!(expired, [due(0, 0)]);
+        assert!(arrivals.wait_until_nonempty().now_or_never().is_some());
+        assert_eq!(arrivals.pop().await, due(1, 500));
+        assert_eq!(arrivals.pop().await, due(2, 1200));
+        assert_eq!(arrivals.pop().now_or_never(), None);
     }
 }

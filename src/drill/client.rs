@@ -16,25 +16,25 @@ use tracing::{info, warn};
 use domicile_api::drill_progress::{ClientPhase, Progress, HEARTBEAT_TIMEOUT_SECONDS, Second};
 use domicile_api::names;
 
-use crate::filing::Filing;
-use crate::load::{Load, LoadState};
-use crate::search::Search;
+use crate::filing::RequestSubmitter;
+use crate::load::{LoadGenerator, LoadState};
+use crate::search::PrimaryFinder;
 use crate::table;
 
 /// How long to keep trying to reach a primary, before the load and after it.
-const PATIENCE: Duration = Duration::from_secs(120);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Delay between attempts. PostgreSQL sends no notification when it starts to accept connections.
-const AGAIN: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Number of per-second samples in each progress report.
-const LATEST: usize = 60;
+const RECENT_SAMPLES: usize = 60;
 
 /// A command from the operator. Once received, a later variant is never replaced by an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Order {
+pub enum DrillCommand {
     /// No command has been received yet.
     None,
     /// Start or continue the load.
-    GoOn,
+    Continue,
     /// Stop the load and verify the result.
     Check,
 }
@@ -43,25 +43,25 @@ pub enum Order {
 pub struct DrillClient {
     store: String,
     commits_per_second: u32,
-    search: Arc<Search>,
-    filing: Option<Arc<Filing>>,
-    order: watch::Sender<Order>,
-    state: Mutex<State>,
+    finder: Arc<PrimaryFinder>,
+    submitter: Option<Arc<RequestSubmitter>>,
+    command: watch::Sender<DrillCommand>,
+    state: Mutex<ClientState>,
 }
 
 #[derive(Default)]
-struct State {
+struct ClientState {
     phase: ClientPhase,
-    load: Option<Arc<Load>>,
-    compared: Compared,
-    trouble: Option<String>,
+    load: Option<Arc<LoadGenerator>>,
+    verification: Verification,
+    error: Option<String>,
 }
 
 /// The result of comparing the table with the acknowledged commits.
 #[derive(Clone, Default)]
-struct Compared {
+struct Verification {
     lost: i64,
-    doubled: i64,
+    duplicated: i64,
     primary: Option<String>,
 }
 
@@ -70,22 +70,22 @@ impl DrillClient {
     pub fn new(
         store: String,
         commits_per_second: u32,
-        search: Arc<Search>,
-        filing: Option<Filing>,
+        finder: Arc<PrimaryFinder>,
+        submitter: Option<RequestSubmitter>,
     ) -> Self {
         Self {
             store,
             commits_per_second,
-            search,
-            filing: filing.map(Arc::new),
-            order: watch::Sender::new(Order::None),
+            finder,
+            submitter: submitter.map(Arc::new),
+            command: watch::Sender::new(DrillCommand::None),
             state: Mutex::default(),
         }
     }
 
     /// Applies a command from the operator and returns the current progress.
-    pub fn take(&self, order: Order) -> Progress {
-        self.order.send_modify(|last| *last = order.max(*last));
+    pub fn handle_command(&self, command: DrillCommand) -> Progress {
+        self.command.send_modify(|last| *last = command.max(*last));
         self.progress()
     }
 
@@ -94,55 +94,55 @@ impl DrillClient {
         let state = self.state();
         let mut progress = Progress {
             phase: state.phase,
-            trouble: state.trouble.clone(),
-            requests: self.filing.as_ref().map(|f| f.measured()),
+            trouble: state.error.clone(),
+            requests: self.submitter.as_ref().map(|f| f.measurements()),
             ..Progress::default()
         };
         if let Some(load) = &state.load {
             if state.phase == ClientPhase::Rising && load.state() == LoadState::Steady {
                 progress.phase = ClientPhase::Steady;
             }
-            let (now, account) = (load.now(), load.account());
-            let compared = state.compared.clone();
-            progress.measured = account.measured(now);
-            progress.measured.lost = compared.lost;
-            progress.measured.doubled = compared.doubled;
-            progress.measured.primary = compared.primary;
-            let silence = account.silence(now);
-            progress.silent_millis = silence.and_then(|s| i64::try_from(s.as_millis()).ok());
-            progress.since = Some(MicroTime(load.since));
-            progress.seconds = account.seconds(now);
-            let old = progress.seconds.len().saturating_sub(LATEST);
-            progress.seconds.drain(..old);
+            let (now, stats) = (load.elapsed(), load.stats());
+            let verification = state.verification.clone();
+            progress.measured = stats.measurements(now);
+            progress.measured.lost = verification.lost;
+            progress.measured.doubled = verification.duplicated;
+            progress.measured.primary = verification.primary;
+            let since_last_ack = stats.time_since_last_ack(now);
+            progress.silent_millis = since_last_ack.and_then(|s| i64::try_from(s.as_millis()).ok());
+            progress.since = Some(MicroTime(load.started_at));
+            progress.seconds = stats.timeline(now);
+            let excess = progress.seconds.len().saturating_sub(RECENT_SAMPLES);
+            progress.seconds.drain(..excess);
         }
         progress
     }
 
     /// Returns the per-second samples since the start of the load.
-    pub fn course(&self) -> Vec<Second> {
+    pub fn timeline(&self) -> Vec<Second> {
         let load = self.state().load.clone();
-        load.map(|load| load.account().seconds(load.now()))
+        load.map(|load| load.stats().timeline(load.elapsed()))
             .unwrap_or_default()
     }
 
     /// Runs the drill to completion, and records any error in the client's state.
-    pub async fn carry_out(&self) {
-        if let Err(why) = self.drill().await {
-            let why = format!("{why:#}");
-            warn!(error = %why, "the failover drill client failed");
+    pub async fn run(&self) {
+        if let Err(error) = self.run_phases().await {
+            let error = format!("{error:#}");
+            warn!(error = %error, "the failover drill client failed");
             let mut state = self.state();
             state.phase = ClientPhase::Failed;
-            state.trouble = Some(why);
+            state.error = Some(error);
         }
     }
 
-    async fn drill(&self) -> anyhow::Result<()> {
-        let mut end = std::pin::pin!(end_of_load(self.order.subscribe()));
+    async fn run_phases(&self) -> anyhow::Result<()> {
+        let mut end = std::pin::pin!(wait_for_end_of_load(self.command.subscribe()));
         let ready = async {
-            self.make_table().await?;
+            self.prepare_tables().await?;
             info!("waiting for the operator's signal to start the failover drill's test workload");
             // Cannot fail, because `self` holds the sender.
-            let _ = self.order.subscribe().wait_for(|o| *o != Order::None).await;
+            let _ = self.command.subscribe().wait_for(|o| *o != DrillCommand::None).await;
             anyhow::Ok(())
         };
         tokio::select! {
@@ -150,58 +150,58 @@ impl DrillClient {
             () = &mut end => bail!("the load was stopped before it started"),
         }
 
-        let load = Arc::new(Load::new(self.search.clone()));
+        let load = Arc::new(LoadGenerator::new(self.finder.clone()));
         self.state().load = Some(load.clone());
-        self.be(ClientPhase::Rising);
-        let filed = CancellationToken::new();
-        let filing = self
-            .filing
+        self.set_phase(ClientPhase::Rising);
+        let stop_submitter = CancellationToken::new();
+        let submitter = self
+            .submitter
             .clone()
-            .map(|f| tokio::spawn(f.run(filed.clone())));
-        let ran = load.run(self.commits_per_second, end).await;
-        filed.cancel();
-        if let Some(filing) = filing {
-            filing.await?;
+            .map(|f| tokio::spawn(f.run(stop_submitter.clone())));
+        let load_result = load.run(self.commits_per_second, end).await;
+        stop_submitter.cancel();
+        if let Some(submitter) = submitter {
+            submitter.await?;
         }
-        ran?;
-        if let LoadState::TooMuch(why) = load.state() {
-            bail!(why);
+        load_result?;
+        if let LoadState::Overloaded(error) = load.state() {
+            bail!(error);
         }
 
-        self.be(ClientPhase::Checking);
-        let (rows, host) = patiently(async || {
-            let session = self.search.try_once().await?;
-            if let Some(filing) = &self.filing {
-                filing.compare(&session).await?;
+        self.set_phase(ClientPhase::Checking);
+        let (rows, host) = with_retries(async || {
+            let session = self.finder.try_connect().await?;
+            if let Some(submitter) = &self.submitter {
+                submitter.verify(&session).await?;
             }
-            Ok((table::read(&session).await?, session.host.clone()))
+            Ok((table::read_all(&session).await?, session.host.clone()))
         })
         .await?;
         let count = |n| i64::try_from(n).unwrap_or(i64::MAX);
-        let compared = Compared {
-            lost: count(load.account().lost(&rows.numbers)),
-            doubled: count(rows.doubled.count()),
-            primary: Some(self.instance(&host)),
+        let verification = Verification {
+            lost: count(load.stats().count_lost(&rows.numbers)),
+            duplicated: count(rows.duplicates.count()),
+            primary: Some(self.instance_name(&host)),
         };
         info!(
             rows = rows.numbers.count(),
-            lost = compared.lost,
-            doubled = compared.doubled,
+            lost = verification.lost,
+            doubled = verification.duplicated,
             "finished checking for lost commits"
         );
         let mut state = self.state();
-        state.compared = compared;
+        state.verification = verification;
         state.phase = ClientPhase::Done;
         Ok(())
     }
 
-    async fn make_table(&self) -> anyhow::Result<()> {
-        if let Some(filing) = &self.filing {
-            patiently(async || filing.invent(&self.search.try_once().await?).await).await?;
+    async fn prepare_tables(&self) -> anyhow::Result<()> {
+        if let Some(submitter) = &self.submitter {
+            with_retries(async || submitter.insert_subjects(&self.finder.try_connect().await?).await).await?;
         }
-        let is_empty = patiently(async || {
-            let session = self.search.try_once().await?;
-            table::make(&session).await
+        let is_empty = with_retries(async || {
+            let session = self.finder.try_connect().await?;
+            table::create_if_missing(&session).await
         });
         if !is_empty.await? {
             bail!(
@@ -212,30 +212,30 @@ impl DrillClient {
     }
 
     /// Returns the instance name for a host. Hosts are the names of the instances' Services.
-    fn instance(&self, host: &str) -> String {
+    fn instance_name(&self, host: &str) -> String {
         let name = host.split('.').next().unwrap_or_default();
-        let known = names::slot(&self.store, name).is_some();
-        if known { name } else { host }.to_owned()
+        let is_instance = names::slot(&self.store, name).is_some();
+        if is_instance { name } else { host }.to_owned()
     }
 
-    fn be(&self, phase: ClientPhase) {
+    fn set_phase(&self, phase: ClientPhase) {
         info!(?phase, "the failover drill client is entering a new phase");
         self.state().phase = phase;
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, ClientState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Waits until the operator requests verification or its heartbeats stop.
-async fn end_of_load(mut order: watch::Receiver<Order>) {
-    let silence = Duration::from_secs(HEARTBEAT_TIMEOUT_SECONDS);
-    if order.wait_for(|order| *order != Order::None).await.is_err() {
+async fn wait_for_end_of_load(mut command: watch::Receiver<DrillCommand>) {
+    let heartbeat_timeout = Duration::from_secs(HEARTBEAT_TIMEOUT_SECONDS);
+    if command.wait_for(|command| *command != DrillCommand::None).await.is_err() {
         return;
     }
-    while *order.borrow_and_update() != Order::Check {
-        if !matches!(timeout(silence, order.changed()).await, Ok(Ok(()))) {
+    while *command.borrow_and_update() != DrillCommand::Check {
+        if !matches!(timeout(heartbeat_timeout, command.changed()).await, Ok(Ok(()))) {
             warn!("no heartbeat from the operator; stopping the failover drill's test workload");
             return;
         }
@@ -243,23 +243,23 @@ async fn end_of_load(mut order: watch::Receiver<Order>) {
 }
 
 /// Retries `attempt` until it succeeds or [`RETRY_TIMEOUT`] has passed.
-async fn patiently<T>(attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
-    let begin = Instant::now();
-    let mut said = String::new();
+async fn with_retries<T>(attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let start = Instant::now();
+    let mut last_logged = String::new();
     loop {
-        let why = match attempt().await {
-            Ok(done) => return Ok(done),
-            Err(why) => why,
+        let error = match attempt().await {
+            Ok(value) => return Ok(value),
+            Err(error) => error,
         };
-        let words = format!("{why:#}");
-        if begin.elapsed() > PATIENCE {
-            return Err(why.context("timed out after retrying for 2 minutes"));
+        let message = format!("{error:#}");
+        if start.elapsed() > RETRY_TIMEOUT {
+            return Err(error.context("timed out after retrying for 2 minutes"));
         }
-        if said != words {
-            info!(error = %words, "a database operation of the failover drill client failed; retrying");
-            said = words;
+        if last_logged != message {
+            info!(error = %message, "a database operation of the failover drill client failed; retrying");
+            last_logged = message;
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -270,20 +270,20 @@ mod tests {
     use tokio::time::advance;
 
     #[tokio::test(start_paused = true)]
-    async fn silence_ends_the_load_but_not_before_the_first_order() {
-        let (nearly, rest) = (
+    async fn heartbeat_timeout_applies_only_after_first_command() {
+        let (almost_timeout, rest) = (
             Duration::from_millis(HEARTBEAT_TIMEOUT_SECONDS * 1000 - 100),
             Duration::from_millis(200),
         );
-        let order = watch::Sender::new(Order::None);
-        let mut end = Box::pin(end_of_load(order.subscribe()));
+        let command = watch::Sender::new(DrillCommand::None);
+        let mut end = Box::pin(wait_for_end_of_load(command.subscribe()));
         assert!((&mut end).now_or_never().is_none());
         advance(Duration::from_secs(60)).await;
         assert!((&mut end).now_or_never().is_none());
         for _ in 0..4 {
-            order.send_replace(Order::GoOn);
+            command.send_replace(DrillCommand::Continue);
             assert!((&mut end).now_or_never().is_none());
-            advance(nearly).await;
+            advance(almost_timeout).await;
             assert!((&mut end).now_or_never().is_none());
         }
         advance(rest).await;
@@ -291,11 +291,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_order_to_check_ends_it_at_once() {
-        let order = watch::Sender::new(Order::GoOn);
-        let mut end = Box::pin(end_of_load(order.subscribe()));
+    async fn check_command_ends_load_immediately() {
+        let command = watch::Sender::new(DrillCommand::Continue);
+        let mut end = Box::pin(wait_for_end_of_load(command.subscribe()));
         assert!((&mut end).now_or_never().is_none());
-        order.send_replace(Order::Check);
+        command.send_replace(DrillCommand::Check);
         assert!((&mut end).now_or_never().is_some());
     }
 }

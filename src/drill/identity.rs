@@ -35,15 +35,15 @@ impl RunCertificate<'_> {
     }
 
     /// Returns the TLS configuration for connecting with the run's certificate.
-    pub fn client(&self) -> anyhow::Result<Arc<ClientConfig>> {
+    pub fn client_tls_config(&self) -> anyhow::Result<Arc<ClientConfig>> {
         let pair = (self.cert, self.key);
-        let mut config = tls_client_config(Some(self.ca), Some(pair)).map_err(|what| anyhow!(what))?;
+        let mut config = tls_client_config(Some(self.ca), Some(pair)).map_err(|message| anyhow!(message))?;
         config.resumption = Resumption::disabled();
         Ok(Arc::new(config))
     }
 
     /// Returns the TLS configuration of the drill client's command port.
-    pub fn server(&self) -> anyhow::Result<Arc<ServerConfig>> {
+    pub fn server_tls_config(&self) -> anyhow::Result<Arc<ServerConfig>> {
         let mut roots = RootCertStore::empty();
         for root in CertificateDer::pem_slice_iter(self.ca) {
             roots

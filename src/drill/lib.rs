@@ -43,18 +43,18 @@ use domicile_shared::postgres::ClientIdentity;
 use domicile_shared::tls::Certificate;
 
 use client::DrillClient;
-use filing::{Filing, Gateway};
+use filing::{RequestSubmitter, GatewayEndpoint};
 use identity::RunCertificate;
-use search::Search;
+use search::PrimaryFinder;
 
 /// The client exits after this time, regardless of its phase.
-const LIFE: Duration = Duration::from_secs(3600);
+const MAX_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// Options of the drill client.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
     /// Name of the drill run, which is also the name of its PostgreSQL role and database.
-    #[arg(long, value_parser = run_name)]
+    #[arg(long, value_parser = parse_run_name)]
     pub run: String,
     /// Name of the PrivacyDataStore.
     #[arg(long)]
@@ -88,7 +88,7 @@ pub struct Args {
     pub https: SocketAddr,
 }
 
-fn run_name(name: &str) -> Result<String, String> {
+fn parse_run_name(name: &str) -> Result<String, String> {
     if drills::is_run(name) {
         Ok(name.to_owned())
     } else {
@@ -101,11 +101,11 @@ fn run_name(name: &str) -> Result<String, String> {
 pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     set_process_field("store", &args.store);
     set_process_field("run", &args.run);
-    let place = args.tls.display();
+    let tls_dir = args.tls.display();
     let files = Certificate::read(&args.tls)
-        .with_context(|| format!("failed to read the certificate in {place}"))?;
+        .with_context(|| format!("failed to read the certificate in {tls_dir}"))?;
     let files =
-        files.with_context(|| format!("{place} must contain ca.crt, tls.crt and tls.key"))?;
+        files.with_context(|| format!("{tls_dir} must contain ca.crt, tls.crt and tls.key"))?;
     let certificate = RunCertificate {
         ca: files.ca(),
         cert: files.cert(),
@@ -116,40 +116,40 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
         certificate: files.cert().to_owned(),
         key: files.key().to_owned(),
     };
-    let search = Search::new(args.hosts, args.port, &args.run, &identity)
-        .with_context(|| format!("failed to load the certificate in {place}"))?;
-    let search = Arc::new(search);
-    let filing = match &args.gateway {
+    let finder = PrimaryFinder::new(args.hosts, args.port, &args.run, &identity)
+        .with_context(|| format!("failed to load the certificate in {tls_dir}"))?;
+    let finder = Arc::new(finder);
+    let submitter = match &args.gateway {
         Some(address) => {
-            let gateway = Gateway::new(address, &certificate)?;
-            let within = Duration::from_secs(args.within_seconds.into());
-            Some(Filing::new(gateway, search.clone(), args.requests, within))
+            let gateway = GatewayEndpoint::new(address, &certificate)?;
+            let period = Duration::from_secs(args.within_seconds.into());
+            Some(RequestSubmitter::new(gateway, finder.clone(), args.requests, period))
         }
         None => None,
     };
     let client = Arc::new(DrillClient::new(
         args.store,
         args.commits_per_second,
-        search,
-        filing,
+        finder,
+        submitter,
     ));
     let listen = async |address: SocketAddr| {
         let listener = TcpListener::bind(address).await;
         listener.with_context(|| format!("failed to listen on {address}"))
     };
-    let looks = serve_routes(listen(args.http).await?, ports::to_look(&client));
-    let orders = serve_pinned_peer(
+    let status_server = serve_routes(listen(args.http).await?, ports::status_router(&client));
+    let command_server = serve_pinned_peer(
         listen(args.https).await?,
-        ports::to_order(&client),
-        certificate.server()?,
+        ports::command_router(&client),
+        certificate.server_tls_config()?,
         certificate.leaf()?,
     );
     // Keep serving after the drill has finished, so that the results remain readable.
-    let life = async { tokio::join!(looks, orders, client.carry_out()) };
+    let tasks = async { tokio::join!(status_server, command_server, client.run()) };
     tokio::select! {
-        _ = life => {}
+        _ = tasks => {}
         () = stop.cancelled() => info!("received a shutdown signal; exiting"),
-        () = tokio::time::sleep(LIFE) => info!("the failover drill client reached its maximum lifetime of 1 hour; exiting"),
+        () = tokio::time::sleep(MAX_LIFETIME) => info!("the failover drill client reached its maximum lifetime of 1 hour; exiting"),
     }
     Ok(())
 }

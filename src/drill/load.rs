@@ -15,53 +15,53 @@ use tracing::info;
 
 use domicile_shared::postgres::{Session, redact_error};
 
-use crate::account::Account;
-use crate::arrivals::{Arrival, Arrivals};
-use crate::rise::{NextLoad, Rise};
-use crate::search::{SESSIONS, Search};
-use crate::table::TABLE;
+use crate::account::CommitStats;
+use crate::arrivals::{Arrival, ArrivalQueue};
+use crate::rise::{RampDecision, RampUp};
+use crate::search::{MAX_SESSIONS, PrimaryFinder};
+use crate::table::COMMIT_TABLE;
 
 /// How long a commit waits for a session, and then again for its response.
-const ANSWER: Duration = Duration::from_secs(1);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A commit that is enqueued this long after its scheduled time counts as late.
-const LATE: Duration = Duration::from_millis(100);
+const LATE_THRESHOLD: Duration = Duration::from_millis(100);
 const SECOND: Duration = Duration::from_secs(1);
 
 /// The phase of the workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LoadState {
     /// The rate increases each second.
-    Rising,
+    RampingUp,
     /// The store sustains the target rate.
     Steady,
     /// The store cannot sustain the rate, for the given reason.
-    TooMuch(String),
+    Overloaded(String),
 }
 
 /// The commit workload of one drill run.
-pub struct Load {
-    search: Arc<Search>,
-    begin: Instant,
+pub struct LoadGenerator {
+    finder: Arc<PrimaryFinder>,
+    start: Instant,
     /// The start as wall-clock time.
-    pub since: Timestamp,
-    account: Mutex<Account>,
-    arrivals: Arrivals,
+    pub started_at: Timestamp,
+    stats: Mutex<CommitStats>,
+    arrivals: ArrivalQueue,
     state: Mutex<LoadState>,
-    ended: CancellationToken,
+    stop: CancellationToken,
 }
 
-impl Load {
+impl LoadGenerator {
     /// Creates a workload whose schedule starts now. Call [`run`](Self::run) to execute it.
     #[must_use]
-    pub fn new(search: Arc<Search>) -> Self {
+    pub fn new(finder: Arc<PrimaryFinder>) -> Self {
         Self {
-            search,
-            begin: Instant::now(),
-            since: Timestamp::now(),
-            account: Mutex::new(Account::new()),
-            arrivals: Arrivals::default(),
-            state: Mutex::new(LoadState::Rising),
-            ended: CancellationToken::new(),
+            finder,
+            start: Instant::now(),
+            started_at: Timestamp::now(),
+            stats: Mutex::new(CommitStats::new()),
+            arrivals: ArrivalQueue::default(),
+            state: Mutex::new(LoadState::RampingUp),
+            stop: CancellationToken::new(),
         }
     }
 
@@ -70,33 +70,33 @@ impl Load {
     /// scheduler thread cannot be spawned.
     pub async fn run(
         self: &Arc<Self>,
-        goal: u32,
+        target_rate: u32,
         end: impl Future<Output = ()>,
     ) -> anyhow::Result<()> {
         let mut sessions = JoinSet::new();
-        for _ in 0..SESSIONS {
+        for _ in 0..MAX_SESSIONS {
             let load = self.clone();
-            sessions.spawn(async move { load.commit_all().await });
+            sessions.spawn(async move { load.commit_loop().await });
         }
         let load = self.clone();
         // Use a dedicated thread: Tokio's timer has a resolution of one millisecond, which is as
         // long as a commit takes.
         std::thread::Builder::new()
             .name("moments".to_owned())
-            .spawn(move || load.keep_time(goal))?;
+            .spawn(move || load.run_schedule(target_rate))?;
         tokio::select! {
-            () = end => self.ended.cancel(),
-            () = self.ended.cancelled() => {}
+            () = end => self.stop.cancel(),
+            () = self.stop.cancelled() => {}
         }
         while sessions.join_next().await.is_some() {}
-        let now = self.now();
-        self.account().end(now);
+        let now = self.elapsed();
+        self.stats().mark_ended(now);
         Ok(())
     }
 
     /// Locks and returns the commit statistics.
-    pub fn account(&self) -> MutexGuard<'_, Account> {
-        self.account.lock().unwrap_or_else(PoisonError::into_inner)
+    pub fn stats(&self) -> MutexGuard<'_, CommitStats> {
+        self.stats.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn state(&self) -> LoadState {
@@ -106,80 +106,80 @@ impl Load {
 
     /// Returns the time since the start of the load.
     #[must_use]
-    pub fn now(&self) -> Duration {
-        self.begin.elapsed()
+    pub fn elapsed(&self) -> Duration {
+        self.start.elapsed()
     }
 
-    fn be(&self, state: LoadState) {
+    fn set_state(&self, state: LoadState) {
         *self.state.lock().unwrap_or_else(PoisonError::into_inner) = state;
     }
 
     /// Enqueues each commit at its scheduled time, and adjusts the rate after each second of the
     /// ramp-up.
-    fn keep_time(&self, goal: u32) {
-        let mut rise = Some(Rise::new(goal));
-        let (mut number, mut second) = (0, self.begin);
+    fn run_schedule(&self, target_rate: u32) {
+        let mut ramp = Some(RampUp::new(target_rate));
+        let (mut number, mut second_start) = (0, self.start);
         loop {
-            let rate = rise.as_ref().map_or(goal, Rise::rate);
+            let rate = ramp.as_ref().map_or(target_rate, RampUp::rate);
             for nth in 0..rate {
-                let moment = second + SECOND * nth / rate;
-                std::thread::sleep(moment.saturating_duration_since(Instant::now()));
-                if self.ended.is_cancelled() {
+                let scheduled_at = second_start + SECOND * nth / rate;
+                std::thread::sleep(scheduled_at.saturating_duration_since(Instant::now()));
+                if self.stop.is_cancelled() {
                     return;
                 }
-                self.arrive(Arrival { number, moment });
+                self.enqueue(Arrival { number, scheduled_at });
                 number += 1;
             }
-            second += SECOND;
-            std::thread::sleep(second.saturating_duration_since(Instant::now()));
-            let Some(rising) = &mut rise else {
+            second_start += SECOND;
+            std::thread::sleep(second_start.saturating_duration_since(Instant::now()));
+            let Some(active_ramp) = &mut ramp else {
                 continue;
             };
-            let mut account = self.account();
-            match rising.after(account.take_second()) {
-                NextLoad::Commits(_) => {}
-                NextLoad::Steady(median) => {
-                    account.be_steady(median);
-                    drop(account);
-                    rise = None;
-                    self.be(LoadState::Steady);
+            let mut stats = self.stats();
+            match active_ramp.advance(stats.take_ramp_sample()) {
+                RampDecision::Continue(_) => {}
+                RampDecision::Steady(median) => {
+                    stats.mark_steady(median);
+                    drop(stats);
+                    ramp = None;
+                    self.set_state(LoadState::Steady);
                     info!(
-                        commits_per_second = goal,
+                        commits_per_second = target_rate,
                         median = ?median,
                         "the failover drill's test workload has reached a steady commit rate"
                     );
                 }
-                NextLoad::TooMuch(why) => {
-                    drop(account);
-                    self.be(LoadState::TooMuch(why));
-                    self.ended.cancel();
+                RampDecision::Overloaded(reason) => {
+                    drop(stats);
+                    self.set_state(LoadState::Overloaded(reason));
+                    self.stop.cancel();
                     return;
                 }
             }
         }
     }
 
-    fn arrive(&self, arrival: Arrival) {
-        if arrival.moment.elapsed() > LATE {
-            self.account().begin_late();
+    fn enqueue(&self, arrival: Arrival) {
+        if arrival.scheduled_at.elapsed() > LATE_THRESHOLD {
+            self.stats().record_late_start();
         }
-        let given_up = self.arrivals.add(arrival, ANSWER);
-        let now = self.now();
-        for old in given_up {
-            self.account().give_up(self.due(old), now, None);
+        let expired = self.arrivals.push(arrival, COMMIT_TIMEOUT);
+        let now = self.elapsed();
+        for old in expired {
+            self.stats().record_failure(self.scheduled_offset(old), now, None);
         }
     }
 
-    fn due(&self, arrival: Arrival) -> Duration {
-        arrival.moment.saturating_duration_since(self.begin)
+    fn scheduled_offset(&self, arrival: Arrival) -> Duration {
+        arrival.scheduled_at.saturating_duration_since(self.start)
     }
 
     /// Commits queued rows until the load ends, and opens a new session whenever the current one
     /// fails.
-    async fn commit_all(&self) {
-        let ended = &self.ended;
-        while let Some(session) = ended.run_until_cancelled(self.session()).await {
-            while let Some(Some(arrival)) = ended.run_until_cancelled(self.next(&session)).await {
+    async fn commit_loop(&self) {
+        let stop = &self.stop;
+        while let Some(session) = stop.run_until_cancelled(self.connect_on_demand()).await {
+            while let Some(Some(arrival)) = stop.run_until_cancelled(self.next_arrival(&session)).await {
                 if !self.commit(&session, arrival).await {
                     break;
                 }
@@ -188,37 +188,37 @@ impl Load {
     }
 
     /// Opens a session, but only once a commit is waiting for one.
-    async fn session(&self) -> Session {
-        self.arrivals.is_due().await;
-        self.search.primary().await
+    async fn connect_on_demand(&self) -> Session {
+        self.arrivals.wait_until_nonempty().await;
+        self.finder.connect().await
     }
 
     /// Waits for the next commit. Returns `None` if the session has closed.
-    async fn next(&self, session: &Session) -> Option<Arrival> {
+    async fn next_arrival(&self, session: &Session) -> Option<Arrival> {
         tokio::select! {
             biased;
             () = session.wait_for_notification() => None,
-            arrival = self.arrivals.next() => Some(arrival),
+            arrival = self.arrivals.pop() => Some(arrival),
         }
     }
 
     /// Commits one row and records the outcome. Returns whether the session can be reused.
     async fn commit(&self, session: &Session, arrival: Arrival) -> bool {
-        let sql = format!("insert into {TABLE} values ({})", arrival.number);
-        let answer = tokio::time::timeout(ANSWER, session.client.batch_execute(&sql)).await;
-        let (due, now) = (self.due(arrival), self.now());
-        let mut account = self.account();
-        match answer {
+        let sql = format!("insert into {COMMIT_TABLE} values ({})", arrival.number);
+        let result = tokio::time::timeout(COMMIT_TIMEOUT, session.client.batch_execute(&sql)).await;
+        let (due, now) = (self.scheduled_offset(arrival), self.elapsed());
+        let mut stats = self.stats();
+        match result {
             Ok(Ok(())) => {
-                account.acknowledge(arrival.number, due, now);
+                stats.record_ack(arrival.number, due, now);
                 true
             }
-            Ok(Err(refused)) => {
-                account.give_up(due, now, Some(redact_error(&refused)));
-                goes_on(&refused)
+            Ok(Err(error)) => {
+                stats.record_failure(due, now, Some(redact_error(&error)));
+                is_session_reusable(&error)
             }
             Err(_) => {
-                account.give_up(due, now, None);
+                stats.record_failure(due, now, None);
                 false
             }
         }
@@ -227,8 +227,8 @@ impl Load {
 
 /// Returns whether a session can still commit after this error: the connection is open, and the
 /// server has not become a standby.
-fn goes_on(refused: &tokio_postgres::Error) -> bool {
-    refused.as_db_error().is_some_and(|error| {
+fn is_session_reusable(error: &tokio_postgres::Error) -> bool {
+    error.as_db_error().is_some_and(|error| {
         error.parsed_severity() == Some(Severity::Error)
             && *error.code() != SqlState::READ_ONLY_SQL_TRANSACTION
     })

@@ -19,65 +19,65 @@ use domicile_api::drill_progress::{CHECK, HEARTBEAT, CONTROL_PORT, Progress};
 use crate::identity::RunCertificate;
 
 /// Half of the heartbeat timeout after which the client stops its load.
-const PATIENCE: Duration = Duration::from_secs(1);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(1);
 /// A progress report with a minute of samples takes a few kilobytes.
-const LARGEST: usize = 64 << 10;
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
 
 /// The operator's handle for controlling a drill client.
-pub struct Orders {
-    to: SocketAddr,
+pub struct DrillClientHandle {
+    address: SocketAddr,
     run: String,
-    name: ServerName<'static>,
+    server_name: ServerName<'static>,
     tls: TlsConnector,
     certificate: CertificateDer<'static>,
 }
 
-impl Orders {
+impl DrillClientHandle {
     /// Creates a handle to the client of `run` at its pod IP. `ca`, `cert` and `key` are `ca.crt`,
     /// `tls.crt` and `tls.key` from the run's Secret.
     pub fn new(ip: IpAddr, run: &str, ca: &[u8], cert: &[u8], key: &[u8]) -> anyhow::Result<Self> {
         let certificate = RunCertificate { ca, cert, key };
         Ok(Self {
-            to: SocketAddr::new(ip, CONTROL_PORT),
+            address: SocketAddr::new(ip, CONTROL_PORT),
             run: run.to_owned(),
-            name: ServerName::try_from(run.to_owned())
+            server_name: ServerName::try_from(run.to_owned())
                 .with_context(|| format!("invalid drill run name {run}"))?,
-            tls: certificate.client()?.into(),
+            tls: certificate.client_tls_config()?.into(),
             certificate: certificate.leaf()?,
         })
     }
 
     /// Tells the client to start or continue its load. Call this every 250 ms: after two seconds
     /// without a call, the client stops the load permanently.
-    pub async fn go_on(&self) -> anyhow::Result<Progress> {
-        self.order(HEARTBEAT).await
+    pub async fn continue_load(&self) -> anyhow::Result<Progress> {
+        self.send_command(HEARTBEAT).await
     }
 
     /// Tells the client to stop its load and verify the result. Repeat the call until the progress
     /// reports completion.
-    pub async fn check(&self) -> anyhow::Result<Progress> {
-        self.order(CHECK).await
+    pub async fn request_check(&self) -> anyhow::Result<Progress> {
+        self.send_command(CHECK).await
     }
 
-    async fn order(&self, path: &str) -> anyhow::Result<Progress> {
-        let answer = tokio::time::timeout(PATIENCE, self.post(path)).await;
-        answer
+    async fn send_command(&self, path: &str) -> anyhow::Result<Progress> {
+        let result = tokio::time::timeout(COMMAND_TIMEOUT, self.post(path)).await;
+        result
             .context("timed out after 1 s")
             .flatten()
             .with_context(|| {
                 format!(
                     "failed to send a command to the drill client at {}",
-                    self.to
+                    self.address
                 )
             })
     }
 
     async fn post(&self, path: &str) -> anyhow::Result<Progress> {
-        let stream = TcpStream::connect(self.to).await?;
-        let stream = self.tls.connect(self.name.clone(), stream).await?;
-        let shown = stream.get_ref().1.peer_certificates();
+        let stream = TcpStream::connect(self.address).await?;
+        let stream = self.tls.connect(self.server_name.clone(), stream).await?;
+        let peer_certificates = stream.get_ref().1.peer_certificates();
         ensure!(
-            shown.and_then(<[_]>::first) == Some(&self.certificate),
+            peer_certificates.and_then(<[_]>::first) == Some(&self.certificate),
             "the peer's certificate is not the one issued for run {}",
             self.run
         );
@@ -90,12 +90,12 @@ impl Orders {
             let response = sender.send_request(request).await?;
             let status = response.status();
             ensure!(status == StatusCode::OK, "unexpected HTTP status {status}");
-            let body = to_bytes(Body::new(response.into_body()), LARGEST).await?;
+            let body = to_bytes(Body::new(response.into_body()), MAX_RESPONSE_BYTES).await?;
             Ok(serde_json::from_slice(&body)?)
         };
         tokio::pin!(exchange);
         tokio::select! {
-            done = &mut exchange => done,
+            result = &mut exchange => result,
             // The connection finishes first if the peer closes it immediately. The response can
             // still be read.
             _ = connection => exchange.await,

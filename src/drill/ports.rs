@@ -10,24 +10,24 @@ use axum::{Json, Router};
 
 use domicile_api::drill_progress::{CHECK, TIME_SERIES, HEARTBEAT, STATUS};
 
-use crate::client::{DrillClient, Order};
+use crate::client::{DrillClient, DrillCommand};
 
 /// Returns the unauthenticated, read-only routes.
-pub fn to_look(client: &Arc<DrillClient>) -> Router {
-    let (status, course) = (client.clone(), client.clone());
+pub fn status_router(client: &Arc<DrillClient>) -> Router {
+    let (status, timeline) = (client.clone(), client.clone());
     Router::new()
         .route("/healthz", get(async || "alive\n"))
         .route(STATUS, get(async move || Json(status.progress())))
-        .route(TIME_SERIES, get(async move || Json(course.course())))
+        .route(TIME_SERIES, get(async move || Json(timeline.timeline())))
 }
 
 /// Returns the routes for the operator's commands.
-pub fn to_order(client: &Arc<DrillClient>) -> Router {
-    let take = |order| {
+pub fn command_router(client: &Arc<DrillClient>) -> Router {
+    let handler = |command| {
         let client = client.clone();
-        post(async move || Json(client.take(order)))
+        post(async move || Json(client.handle_command(command)))
     };
     Router::new()
-        .route(HEARTBEAT, take(Order::GoOn))
-        .route(CHECK, take(Order::Check))
+        .route(HEARTBEAT, handler(DrillCommand::Continue))
+        .route(CHECK, handler(DrillCommand::Check))
 }

@@ -16,19 +16,19 @@ use domicile_shared::postgres::{PgConnector, ClientIdentity, StoreDatabase, Sess
 
 /// Maximum number of concurrent sessions. This is half of the role's connection limit, because a
 /// server keeps a dropped session for a while.
-pub const SESSIONS: u32 = CONNECTIONS / 2;
+pub const MAX_SESSIONS: u32 = CONNECTIONS / 2;
 /// The same as `connect_timeout` in the application's URI.
-const HOST: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Opens sessions to the current primary of a store.
-pub struct Search {
-    hosts: PgConnector,
+pub struct PrimaryFinder {
+    connector: PgConnector,
     /// Whether the last attempt found a primary. If so, attempts are not rate-limited.
-    found: watch::Sender<bool>,
-    turns: Mutex<Interval>,
+    primary_found: watch::Sender<bool>,
+    attempt_interval: Mutex<Interval>,
 }
 
-impl Search {
+impl PrimaryFinder {
     /// Creates a finder for the run's database, whose role has the same name. Fails if the
     /// certificate is invalid.
     pub fn new(
@@ -43,36 +43,36 @@ impl Search {
             name: run.to_owned(),
             kept_volumes: Vec::new(),
         };
-        let mut turns = interval(HOST / SESSIONS);
-        turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut attempt_interval = interval(CONNECT_TIMEOUT / MAX_SESSIONS);
+        attempt_interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Ok(Self {
-            hosts: PgConnector::for_store_with_identity(&database, run, identity, "domicile-drill")?,
-            found: watch::Sender::new(false),
-            turns: Mutex::new(turns),
+            connector: PgConnector::for_store_with_identity(&database, run, identity, "domicile-drill")?,
+            primary_found: watch::Sender::new(false),
+            attempt_interval: Mutex::new(attempt_interval),
         })
     }
 
     /// Connects to the primary, retrying until there is one.
-    pub async fn primary(&self) -> Session {
+    pub async fn connect(&self) -> Session {
         loop {
-            if let Ok(session) = self.try_once().await {
+            if let Ok(session) = self.try_connect().await {
                 return session;
             }
         }
     }
 
     /// Makes one attempt to connect. Fails if no host is currently the primary.
-    pub async fn try_once(&self) -> Result<Session, ConnectError> {
-        let mut found = self.found.subscribe();
+    pub async fn try_connect(&self) -> Result<Session, ConnectError> {
+        let mut found = self.primary_found.subscribe();
         tokio::select! {
             biased;
             () = async { drop(found.wait_for(|found| *found).await) } => {}
-            _ = async { self.turns.lock().await.tick().await } => {}
+            _ = async { self.attempt_interval.lock().await.tick().await } => {}
         }
-        let session = self.hosts.connect_primary(HOST).await;
-        let before = self.found.send_replace(session.is_ok());
+        let session = self.connector.connect_primary(CONNECT_TIMEOUT).await;
+        let previously_found = self.primary_found.send_replace(session.is_ok());
         if let Ok(session) = &session
-            && !before
+            && !previously_found
         {
             info!(host = session.host, "found the primary");
         }

@@ -10,46 +10,46 @@ use tokio::time::timeout;
 
 use domicile_shared::postgres::{Session, redact_error};
 
-use crate::numbers::NumberSet;
+use crate::numbers::BitSet;
 
 /// Name of the table in the run's own database.
-pub const TABLE: &str = "commits";
+pub const COMMIT_TABLE: &str = "commits";
 /// Timeout for a statement, and for each row of a result.
-const ANSWER: Duration = Duration::from_secs(10);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Exceeds every commit number that a client can reach at 2,000 commits per second for an hour.
-const NUMBERS: u64 = 10_000_000;
+const COMMIT_NUMBER_LIMIT: u64 = 10_000_000;
 
 /// The contents of the table.
 #[derive(Debug, Default)]
-pub struct Rows {
+pub struct CommittedRows {
     /// All commit numbers.
-    pub numbers: NumberSet,
+    pub numbers: BitSet,
     /// The numbers that occur more than once.
-    pub doubled: NumberSet,
+    pub duplicates: BitSet,
 }
 
 /// Creates the table if it does not exist, and returns whether it is empty.
-pub async fn make(session: &Session) -> anyhow::Result<bool> {
-    let made = async {
-        let sql = format!("create table if not exists {TABLE} (number bigint not null)");
+pub async fn create_if_missing(session: &Session) -> anyhow::Result<bool> {
+    let is_empty = async {
+        let sql = format!("create table if not exists {COMMIT_TABLE} (number bigint not null)");
         session.client.batch_execute(&sql).await?;
-        let sql = format!("select not exists (select from {TABLE})");
+        let sql = format!("select not exists (select from {COMMIT_TABLE})");
         session.client.query_one(&sql, &[]).await?.try_get(0)
     };
-    let made = timeout(ANSWER, made)
+    let is_empty = timeout(QUERY_TIMEOUT, is_empty)
         .await
         .context("timed out after 10 s creating the drill table");
-    made?.map_err(|e| anyhow!(redact_error(&e)))
+    is_empty?.map_err(|e| anyhow!(redact_error(&e)))
 }
 
 /// Reads the whole table. Fails if it contains a row that the client cannot have written.
-pub async fn read(session: &Session) -> anyhow::Result<Rows> {
-    let sql = format!("copy {TABLE} to stdout");
-    let lines = timeout(ANSWER, session.client.copy_out(&sql)).await;
+pub async fn read_all(session: &Session) -> anyhow::Result<CommittedRows> {
+    let sql = format!("copy {COMMIT_TABLE} to stdout");
+    let lines = timeout(QUERY_TIMEOUT, session.client.copy_out(&sql)).await;
     let lines = lines.context("timed out after 10 s querying the drill table")?;
     let mut lines = std::pin::pin!(lines.map_err(|e| anyhow!(redact_error(&e)))?);
-    let mut rows = Rows::default();
-    while let Some(line) = timeout(ANSWER, lines.next())
+    let mut rows = CommittedRows::default();
+    while let Some(line) = timeout(QUERY_TIMEOUT, lines.next())
         .await
         .context("timed out after 10 s waiting for the next row of the drill table")?
     {
@@ -60,11 +60,11 @@ pub async fn read(session: &Session) -> anyhow::Result<Rows> {
             .parse()
             .context("the drill table contains a row that is not a number")?;
         ensure!(
-            number < NUMBERS,
+            number < COMMIT_NUMBER_LIMIT,
             "the drill table contains a row that the drill client did not write"
         );
         if !rows.numbers.insert(number) {
-            rows.doubled.insert(number);
+            rows.duplicates.insert(number);
         }
     }
     Ok(rows)

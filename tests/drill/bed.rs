@@ -5,7 +5,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use domicile::api::drill_progress::{ClientPhase, Progress};
-use domicile::drill::orders::Orders;
+use domicile::drill::orders::DrillClientHandle;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::de::DeserializeOwned;
@@ -136,7 +136,7 @@ impl Client {
             let operator = client.keep_going();
             let mut last = Progress::default();
             until("the ramp-up has succeeded or failed", async || {
-                last = client.orders().go_on().await.unwrap_or_default();
+                last = client.orders().continue_load().await.unwrap_or_default();
                 matches!(last.phase, ClientPhase::Steady | ClientPhase::Failed)
             })
             .await;
@@ -151,16 +151,16 @@ impl Client {
     }
 
     /// Returns a handle that controls the client as the operator does.
-    pub fn orders(&self) -> Orders {
+    pub fn orders(&self) -> DrillClientHandle {
         self.orders_with("tls")
     }
 
     /// Like [`Self::control`], but authenticates with the certificate in the subdirectory
     /// `tls_dir`.
-    pub fn orders_with(&self, tls: &str) -> Orders {
+    pub fn orders_with(&self, tls: &str) -> DrillClientHandle {
         let read = |name| std::fs::read(self.dir.path().join(tls).join(name)).unwrap();
         let (ca, cert, key) = (read("ca.crt"), read("tls.crt"), read("tls.key"));
-        Orders::new(self.address.parse().unwrap(), RUN, &ca, &cert, &key).unwrap()
+        DrillClientHandle::new(self.address.parse().unwrap(), RUN, &ca, &cert, &key).unwrap()
     }
 
     /// Sends the command to continue the load every 250 ms, until the returned value is dropped.
@@ -169,7 +169,7 @@ impl Client {
         Operator(tokio::spawn(async move {
             loop {
                 // The client may not be listening yet.
-                let _ = orders.go_on().await;
+                let _ = orders.continue_load().await;
                 tokio::time::sleep(Duration::from_millis(250)).await;
             }
         }))
@@ -212,7 +212,7 @@ impl Client {
     /// Stops the load, starts the comparison of acknowledged commits with the table, and waits for
     /// the result.
     pub async fn check(&self) -> Progress {
-        self.orders().check().await.unwrap();
+        self.orders().request_check().await.unwrap();
         self.until(ClientPhase::Done).await
     }
 

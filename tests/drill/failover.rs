@@ -19,7 +19,7 @@ async fn a_killed_primary_costs_a_gap_and_no_acknowledged_commit() {
     tokio::time::sleep(Duration::from_millis(700)).await;
     sql(&new, "select pg_promote()").await;
     until("commits resume", async || {
-        let progress = client.orders().go_on().await.unwrap();
+        let progress = client.orders().continue_load().await.unwrap();
         progress.silent_millis.unwrap() < 50
     })
     .await;
@@ -42,11 +42,11 @@ async fn a_frozen_primary_is_given_up_in_time() {
     let new = standby(&authority, &old).await;
     let (client, _operator) = Client::steady(&authority, &[&old, &new], &old, 40).await;
     old.signal(Signal::SIGSTOP);
-    let last = client.orders().go_on().await.unwrap().measured;
+    let last = client.orders().continue_load().await.unwrap().measured;
     sql(&new, "select pg_promote()").await;
     // Wait for more commits than can have been in flight at the freeze.
     until("commits resume", async || {
-        let progress = client.orders().go_on().await.unwrap();
+        let progress = client.orders().continue_load().await.unwrap();
         progress.measured.acknowledged > last.acknowledged + 40
     })
     .await;

@@ -44,7 +44,7 @@ async fn two_thousand_a_second_or_what_this_machine_bears() {
     let _operator = client.keep_going();
     let mut last = Progress::default();
     until("the ramp-up has succeeded or failed", async || {
-        last = client.orders().go_on().await.unwrap_or_default();
+        last = client.orders().continue_load().await.unwrap_or_default();
         matches!(last.phase, ClientPhase::Steady | ClientPhase::Failed)
     })
     .await;
@@ -75,7 +75,7 @@ async fn a_store_that_gets_slow_ends_the_load() {
     until("the client has measured fast commits", async || {
         client
             .orders()
-            .go_on()
+            .continue_load()
             .await
             .is_ok_and(|p| p.seconds.len() > 1)
     })
@@ -102,7 +102,7 @@ async fn a_store_that_gets_slow_ends_the_load() {
     })
     .await;
     assert_eq!(
-        client.orders().go_on().await.unwrap().phase,
+        client.orders().continue_load().await.unwrap().phase,
         ClientPhase::Failed
     );
 }

@@ -5,7 +5,7 @@ use axum::Router;
 use axum::routing::post;
 use domicile::api::drill_progress::{ClientPhase, Progress};
 use domicile::drill::identity::RunCertificate;
-use domicile::drill::orders::Orders;
+use domicile::drill::orders::DrillClientHandle;
 use domicile::shared::http::serve_pinned_peer;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -29,7 +29,7 @@ async fn silence_ends_the_load_for_good_and_the_client_compares_all_the_same() {
     assert_eq!(done.measured.lost, 1);
     // A later command does not restart the load.
     let last = done.measured.acknowledged;
-    let after = client.orders().go_on().await.unwrap();
+    let after = client.orders().continue_load().await.unwrap();
     assert_eq!(
         (after.phase, after.measured.acknowledged),
         (ClientPhase::Done, last)
@@ -52,7 +52,7 @@ async fn a_client_takes_orders_by_the_certificate_of_its_run_only() {
     for (folder, name) in [("instance", "s-1"), ("twin", RUN)] {
         let other = client.dir.path().join(folder);
         authority.issue_for(&other, &[name]);
-        assert!(client.orders_with(folder).go_on().await.is_err());
+        assert!(client.orders_with(folder).continue_load().await.is_err());
         let read = |file| std::fs::read(other.join(file)).unwrap();
         let (ca, cert, key) = (read("ca.crt"), read("tls.crt"), read("tls.key"));
         let certificate = RunCertificate {
@@ -62,7 +62,7 @@ async fn a_client_takes_orders_by_the_certificate_of_its_run_only() {
         };
         // Also try a caller that does not pin the server's certificate, so that the rejection must
         // come from the server.
-        let tls = tokio_rustls::TlsConnector::from(certificate.client().unwrap());
+        let tls = tokio_rustls::TlsConnector::from(certificate.client_tls_config().unwrap());
         let stream = TcpStream::connect((&*client.address, 8443)).await.unwrap();
         let run = ServerName::try_from(RUN).unwrap();
         let mut stream = tls.connect(run, stream).await.unwrap();
@@ -82,7 +82,7 @@ async fn a_client_takes_orders_by_the_certificate_of_its_run_only() {
     stream.read_to_string(&mut answer).await.unwrap();
     assert!(answer.contains(" 404 "), "{answer}");
 
-    client.orders().go_on().await.unwrap();
+    client.orders().continue_load().await.unwrap();
     client.until(ClientPhase::Rising).await;
 }
 
@@ -104,10 +104,10 @@ async fn the_operator_orders_nobody_who_shows_another_certificate() {
         let listener = TcpListener::bind((address, 8443)).await.unwrap();
         let answer = post(async || axum::Json(Progress::default()));
         let app = Router::new().route("/go-on", answer);
-        let (tls, peer) = (shown.server().unwrap(), own.leaf().unwrap());
+        let (tls, peer) = (shown.server_tls_config().unwrap(), own.leaf().unwrap());
         tokio::spawn(serve_pinned_peer(listener, app, tls, peer));
-        let orders = Orders::new(address.into(), RUN, own.ca, own.cert, own.key).unwrap();
-        match (orders.go_on().await, said) {
+        let orders = DrillClientHandle::new(address.into(), RUN, own.ca, own.cert, own.key).unwrap();
+        match (orders.continue_load().await, said) {
             (Ok(progress), None) => assert_eq!(progress, Progress::default()),
             (Err(why), Some(said)) => assert!(format!("{why:#}").contains(said), "{why:#}"),
             (answer, _) => panic!("{answer:?}"),

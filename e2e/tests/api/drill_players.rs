@@ -199,7 +199,7 @@ async fn client(secrets: Api<Secret>, run: String, ip: IpAddr, hold: Hold) -> Re
         cert: file("tls.crt")?,
         key: file("tls.key")?,
     };
-    let tls = TlsAcceptor::from(certificate.server()?);
+    let tls = TlsAcceptor::from(certificate.server_tls_config()?);
     while hold.is("Preparing") {
         sleep(PAUSE).await;
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use domicile_api::drill_progress::{TIME_SERIES, Progress, Second};
 use domicile_api::names::HTTP_PORT;
-use domicile_drill::orders::Orders;
+use domicile_drill::orders::DrillClientHandle;
 use jiff::SignedDuration;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
@@ -46,12 +46,12 @@ impl ClientReport {
 
 /// Sends heartbeats that keep the client running until this future is dropped, and publishes each
 /// response to `reports`.
-pub async fn send_heartbeats(client: &Orders, reports: &watch::Sender<Option<ClientReport>>) {
+pub async fn send_heartbeats(client: &DrillClientHandle, reports: &watch::Sender<Option<ClientReport>>) {
     let mut ticker = interval(POLL_INTERVAL);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticker.tick().await;
-        match client.go_on().await {
+        match client.continue_load().await {
             Ok(progress) => drop(reports.send_replace(Some(ClientReport::new(progress)))),
             // The receiver detects an unresponsive client by the age of the last report.
             Err(error) => {

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use anyhow::Context as _;
 use domicile_api::failover_drill::DrillPhase;
 use domicile_api::{FailoverDrill, PrivacyDataStore, labels, names};
-use domicile_drill::orders::Orders;
+use domicile_drill::orders::DrillClientHandle;
 use domicile_rules::drill::{RunEnd, forecast};
 use domicile_rules::residency::ResidencyPermissions;
 use jiff::Timestamp;
@@ -115,7 +115,7 @@ impl DrillRun {
     }
 
     /// Waits until the client pod has an IP address, and returns a handle for sending it commands.
-    pub(super) async fn connect_to_client(&mut self) -> Result<Orders, RunEnd> {
+    pub(super) async fn connect_to_client(&mut self) -> Result<DrillClientHandle, RunEnd> {
         let deadline = Instant::now() + STARTUP_TIMEOUT;
         let address = loop {
             match self.poll_client_pod(deadline).await? {
@@ -132,7 +132,7 @@ impl DrillRun {
             let secret = call_api("read the drill certificate", secrets.get(&run)).await?;
             let text = |key| certificates::read_secret_text(&secret, key);
             let (ca, cert, key) = (text("ca.crt")?, text("tls.crt")?, text("tls.key")?);
-            Orders::new(
+            DrillClientHandle::new(
                 address,
                 &run,
                 ca.as_bytes(),

@@ -11,7 +11,7 @@ use std::time::Duration;
 use domicile_api::drill_progress::{ClientPhase, Progress};
 use domicile_api::failover_drill::{DrillPhase, FailoverDrillStatus};
 use domicile_api::{FailoverDrill, PrivacyDataStore};
-use domicile_drill::orders::Orders;
+use domicile_drill::orders::DrillClientHandle;
 use domicile_rules::drill::{InjectedFault, RunSnapshot, RunEnd, is_failover_complete, abort_reason};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
@@ -313,11 +313,11 @@ impl DrillRun {
     }
 
     /// Has the client verify that every acknowledged commit is in the database.
-    async fn check_commits(&mut self, client: &Orders) -> Result<(), RunEnd> {
+    async fn check_commits(&mut self, client: &DrillClientHandle) -> Result<(), RunEnd> {
         let deadline = Instant::now() + COMMIT_CHECK_TIMEOUT;
         let (mut last_response_at, mut last_error) = (Instant::now(), String::new());
         while Instant::now() < deadline && last_response_at.elapsed() < CLIENT_RESPONSE_TIMEOUT {
-            match client.check().await {
+            match client.request_check().await {
                 Ok(progress) => {
                     last_response_at = Instant::now();
                     let phase = progress.phase;
