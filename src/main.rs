@@ -95,7 +95,7 @@ enum Command {
         /// Path to the spreadsheet.
         table: PathBuf,
         #[command(flatten)]
-        args: Box<cli::file::FileArgs>,
+        args: Box<cli::file::ImportArgs>,
         #[command(flatten)]
         cluster: cli::ClusterArgs,
     },
@@ -104,7 +104,7 @@ enum Command {
         /// Name of the RightsWorkflow. If omitted, runs the desk server, as the desk's pods do.
         workflow: Option<String>,
         #[command(flatten)]
-        open: cli::desk::OpenDesk,
+        open: cli::desk::DeskArgs,
         #[command(flatten)]
         cluster: cli::ClusterArgs,
         #[command(flatten, next_help_heading = "Desk server options")]
@@ -127,7 +127,7 @@ enum Command {
         /// Name of the PrivacyDataStore.
         store: String,
         #[command(flatten)]
-        args: cli::psql::Psql,
+        args: cli::psql::PsqlArgs,
         #[command(flatten)]
         cluster: cli::ClusterArgs,
     },
@@ -136,7 +136,7 @@ enum Command {
         /// Name of the PrivacyDataStore.
         store: String,
         #[command(flatten)]
-        whom: cli::ask_postgres::Whom,
+        whom: cli::ask_postgres::InstanceArgs,
         #[command(flatten)]
         output: OutputArgs,
         #[command(flatten)]
@@ -156,7 +156,7 @@ enum Command {
         /// Name of the PrivacyDataStore.
         store: String,
         #[command(flatten)]
-        whom: cli::ask_postgres::Whom,
+        whom: cli::ask_postgres::InstanceArgs,
         #[command(flatten)]
         output: OutputArgs,
         #[command(flatten)]
@@ -168,7 +168,7 @@ enum Command {
         /// Name of the PrivacyDataStore.
         store: String,
         #[command(flatten)]
-        args: cli::promote_and_fence::Promote,
+        args: cli::promote_and_fence::PromoteArgs,
         #[command(flatten)]
         cluster: cli::ClusterArgs,
     },
@@ -196,7 +196,7 @@ enum Command {
         /// Name of the PrivacyDataStore.
         store: String,
         #[command(flatten)]
-        args: cli::rotate::Rotate,
+        args: cli::rotate::RotateCaArgs,
         #[command(flatten)]
         cluster: cli::ClusterArgs,
     },
@@ -215,7 +215,7 @@ enum Command {
         /// Name of the RightsWorkflow.
         workflow: String,
         #[command(flatten)]
-        args: cli::lost_keys::Accept,
+        args: cli::lost_keys::AcceptLostKeysArgs,
         #[command(flatten)]
         cluster: cli::ClusterArgs,
     },
@@ -233,7 +233,7 @@ enum Command {
         /// Name of the PrivacyDataStore. Also works after the store is deleted.
         store: String,
         #[command(flatten)]
-        args: cli::attest::Attest,
+        args: cli::attest::AttestArgs,
         #[command(flatten)]
         cluster: cli::ClusterArgs,
     },
@@ -242,14 +242,14 @@ enum Command {
         /// Name of the FailoverDrill. Also works after the drill is deleted.
         drill: String,
         #[command(flatten)]
-        args: cli::drill_report::DrillReport,
+        args: cli::drill_report::DrillReportArgs,
         #[command(flatten)]
         cluster: cli::ClusterArgs,
     },
     /// Verify the signatures and hash chain of exported attestations, drill reports or an audit log. Works offline.
     Verify {
         #[command(flatten)]
-        args: cli::attest::Verify,
+        args: cli::attest::VerifyArgs,
         #[command(flatten)]
         output: OutputArgs,
     },
@@ -315,23 +315,23 @@ fn main() -> ExitCode {
             .enable_all()
             .build(),
     };
-    let outcome = runtime.map_err(anyhow::Error::from).and_then(|runtime| {
-        let outcome = runtime.block_on(run(cli));
+    let result = runtime.map_err(anyhow::Error::from).and_then(|runtime| {
+        let result = runtime.block_on(run(cli));
         // Do not let a stuck blocking task prevent the process from exiting.
         runtime.shutdown_timeout(std::time::Duration::from_secs(1));
-        outcome
+        result
     });
-    match outcome {
+    match result {
         Ok(code) => code,
         Err(error) => {
-            eprintln!("domicile: {}", cli::errors::words(&error));
+            eprintln!("domicile: {}", cli::errors::format_error(&error));
             ExitCode::FAILURE
         }
     }
 }
 
 /// Reads a file, or standard input if `path` is `-`.
-fn manifests(path: &std::path::Path) -> anyhow::Result<String> {
+fn read_manifests(path: &std::path::Path) -> anyhow::Result<String> {
     let text = if path.as_os_str() == "-" {
         std::io::read_to_string(std::io::stdin())
     } else {
@@ -342,7 +342,7 @@ fn manifests(path: &std::path::Path) -> anyhow::Result<String> {
 
 /// Initializes logging for a process that belongs to a store, and adds the namespace, store and
 /// instance to every record.
-fn log_of_store() {
+fn init_store_logging() {
     use api::names::env;
     telemetry::init();
     for (field, variable) in [
@@ -357,7 +357,7 @@ fn log_of_store() {
 }
 
 async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
-    let done = match cli.command {
+    let result = match cli.command {
         Command::Status {
             store,
             output,
@@ -367,21 +367,21 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
             show(&cli::status::run(client, &namespace, &store, output.format).await?)
         }
         Command::Explain {
-            what,
+            what: resource,
             name,
             change,
             output,
             cluster,
         } => {
-            let change = change.as_deref().map(manifests).transpose()?;
-            let of_rules = name.is_some() && matches!(what.as_str(), "policy" | "region");
-            if change.is_some() && !of_rules {
+            let change = change.as_deref().map(read_manifests).transpose()?;
+            let supports_dry_run = name.is_some() && matches!(resource.as_str(), "policy" | "region");
+            if change.is_some() && !supports_dry_run {
                 anyhow::bail!(
                     "--if can be used only with `explain policy NAME` and `explain region NAME`"
                 );
             }
             let (client, namespace) = cluster.connect().await?;
-            let text = match (what.as_str(), &name) {
+            let text = match (resource.as_str(), &name) {
                 ("policy", Some(name)) => {
                     cli::explain_policy::run(client, name, change.as_deref(), output.format).await?
                 }
@@ -392,10 +392,10 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
                     cli::explain_workflow::run(client, &namespace, name, output.format).await?
                 }
                 (_, Some(_)) => anyhow::bail!(
-                    "unknown resource type {what:?}; use `explain STORE`, `explain policy NAME`, `explain region NAME` or `explain \
+                    "unknown resource type {resource:?}; use `explain STORE`, `explain policy NAME`, `explain region NAME` or `explain \
                      workflow NAME`"
                 ),
-                (_, None) => cli::explain::run(client, &namespace, &what, output.format).await?,
+                (_, None) => cli::explain::run(client, &namespace, &resource, output.format).await?,
             };
             show(&text)
         }
@@ -411,7 +411,7 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
             let (client, namespace) = cluster.connect().await?;
             let gateway =
                 GatewaySession::open(&client, &namespace, &workflow, &account, &cluster).await?;
-            show(&cli::requests::prove(&gateway, request, save.as_deref(), output.format).await?)
+            show(&cli::requests::show_request(&gateway, request, save.as_deref(), output.format).await?)
         }
         Command::Requests {
             workflow: Some(workflow),
@@ -424,7 +424,7 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
             let (client, namespace) = cluster.connect().await?;
             let gateway =
                 GatewaySession::open(&client, &namespace, &workflow, &account, &cluster).await?;
-            show(&cli::requests::save_record(&gateway, &file, output.format).await?)
+            show(&cli::requests::save_audit_log(&gateway, &file, output.format).await?)
         }
         Command::Requests {
             workflow,
@@ -444,14 +444,14 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
             show(&text)
         }
         Command::File {
-            table,
+            table: spreadsheet,
             args,
             cluster,
         } => {
             let (client, namespace) = cluster.connect().await?;
-            let stop = stop_signal()?;
-            let done = cli::file::run(client, &namespace, &table, &args, &cluster, stop, show);
-            return Box::pin(done).await;
+            let stop = shutdown_token()?;
+            let result = cli::file::run(client, &namespace, &spreadsheet, &args, &cluster, stop, show);
+            return Box::pin(result).await;
         }
         Command::Desk {
             workflow: Some(workflow),
@@ -460,9 +460,9 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
             ..
         } => {
             let (client, namespace) = cluster.connect().await?;
-            let stop = stop_signal()?;
-            let served = cli::desk::run(client, &namespace, &workflow, open, &cluster, stop, show);
-            Box::pin(served).await
+            let stop = shutdown_token()?;
+            let proxy = cli::desk::run(client, &namespace, &workflow, open, &cluster, stop, show);
+            Box::pin(proxy).await
         }
         Command::Desk { server, .. } => {
             anyhow::ensure!(
@@ -471,7 +471,7 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
                  requests -A`"
             );
             telemetry::init();
-            Box::pin(desk::server::run(*server, stop_signal()?)).await
+            Box::pin(desk::server::run(*server, shutdown_token()?)).await
         }
         Command::Backups {
             store,
@@ -481,7 +481,7 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         } => {
             let (client, namespace) = cluster.connect().await?;
             let text = match store {
-                Some(store) => cli::backups::one(client, &namespace, &store, output.format).await?,
+                Some(store) => cli::backups::describe(client, &namespace, &store, output.format).await?,
                 None if all_namespaces => cli::backups::list(client, None, output.format).await?,
                 None => cli::backups::list(client, Some(&namespace), output.format).await?,
             };
@@ -497,13 +497,13 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         }
         Command::Blocked {
             store,
-            whom,
+            whom: instance_args,
             output,
             cluster,
         } => {
             let (client, namespace) = cluster.connect().await?;
             show(
-                &cli::blocked::run(client, &namespace, &store, &whom, &cluster, output.format)
+                &cli::blocked::run(client, &namespace, &store, &instance_args, &cluster, output.format)
                     .await?,
             )
         }
@@ -518,12 +518,12 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         }
         Command::Slow {
             store,
-            whom,
+            whom: instance_args,
             output,
             cluster,
         } => {
             let (client, namespace) = cluster.connect().await?;
-            show(&cli::slow::run(client, &namespace, &store, &whom, &cluster, output.format).await?)
+            show(&cli::slow::run(client, &namespace, &store, &instance_args, &cluster, output.format).await?)
         }
         Command::Promote {
             store,
@@ -531,9 +531,9 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
             cluster,
         } => {
             let (client, namespace) = cluster.connect().await?;
-            let done = cli::promote_and_fence::promote(client, &namespace, &store, args);
-            let done = Box::pin(done).await?;
-            show(&done)
+            let result = cli::promote_and_fence::promote(client, &namespace, &store, args);
+            let result = Box::pin(result).await?;
+            show(&result)
         }
         Command::Drill {
             store,
@@ -541,26 +541,26 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
             cluster,
         } => {
             let (client, namespace) = cluster.connect().await?;
-            let done = cli::drill::run(client, &namespace, &store, args);
-            return Box::pin(done).await;
+            let result = cli::drill::run(client, &namespace, &store, args);
+            return Box::pin(result).await;
         }
         Command::Fence {
             store,
             instance,
             cluster,
-        } => Box::pin(fence(&cluster, &store, &instance, true)).await,
+        } => Box::pin(run_fence(&cluster, &store, &instance, true)).await,
         Command::RotateAuthority {
             store,
             args,
             cluster,
         } => {
             let (client, namespace) = cluster.connect().await?;
-            let done = cli::rotate::rotate(client, &namespace, &store, args).await?;
-            show(&done)
+            let result = cli::rotate::run(client, &namespace, &store, args).await?;
+            show(&result)
         }
         Command::SharedSecret { store, cluster } => {
             let (client, namespace) = cluster.connect().await?;
-            let secret = cli::shared_secret::shared_secret(client, &namespace, &store).await?;
+            let secret = cli::shared_secret::run(client, &namespace, &store).await?;
             show(&secret)
         }
         Command::AcceptLostKeys {
@@ -569,22 +569,22 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
             cluster,
         } => {
             let (client, namespace) = cluster.connect().await?;
-            let done = cli::lost_keys::accept(client, &namespace, &workflow, args).await?;
-            show(&done)
+            let result = cli::lost_keys::run(client, &namespace, &workflow, args).await?;
+            show(&result)
         }
         Command::Unfence {
             store,
             instance,
             cluster,
-        } => Box::pin(fence(&cluster, &store, &instance, false)).await,
+        } => Box::pin(run_fence(&cluster, &store, &instance, false)).await,
         Command::Attest {
             store,
             args,
             cluster,
         } => {
             let (client, namespace) = cluster.connect().await?;
-            let shown = cli::attest::attest(client, &namespace, &store, args).await?;
-            show(&shown)
+            let text = cli::attest::attest(client, &namespace, &store, args).await?;
+            show(&text)
         }
         Command::DrillReport {
             drill,
@@ -592,77 +592,77 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
             cluster,
         } => {
             let (client, namespace) = cluster.connect().await?;
-            let shown = cli::drill_report::run(client, &namespace, &drill, args).await?;
-            show(&shown)
+            let text = cli::drill_report::run(client, &namespace, &drill, args).await?;
+            show(&text)
         }
-        Command::Verify { args, output } => show(&cli::attest::verify_as(&args, output.format)?),
+        Command::Verify { args, output } => show(&cli::attest::verify_with_format(&args, output.format)?),
         Command::Crds { dir: Some(dir) } => cli::crds::write_dir(&dir),
         Command::Crds { dir: None } => show(&api::crds::yaml()?),
         Command::Operator(args) => {
             telemetry::init();
-            Box::pin(operator::run(args, stop_signal()?)).await
+            Box::pin(operator::run(args, shutdown_token()?)).await
         }
         Command::Instance(args) => {
-            log_of_store();
+            init_store_logging();
             Box::pin(instance::run((*args).into())).await
         }
         Command::Archive(args) => {
-            log_of_store();
+            init_store_logging();
             Box::pin(instance::archiving::run(args)).await
         }
         Command::Restore(args) => {
             telemetry::init();
-            Box::pin(instance::restore::run(args, stop_signal()?)).await
+            Box::pin(instance::restore::run(args, shutdown_token()?)).await
         }
         Command::Gateway(args) => {
             telemetry::init();
-            Box::pin(rights::gateway::run(*args, stop_signal()?)).await
+            Box::pin(rights::gateway::run(*args, shutdown_token()?)).await
         }
         Command::Worker(args) => {
             telemetry::init();
-            Box::pin(rights::worker::run(args, stop_signal()?)).await
+            Box::pin(rights::worker::run(args, shutdown_token()?)).await
         }
         Command::Pooler(args) => {
-            log_of_store();
-            Box::pin(pooler::run(args, stop_signal()?)).await
+            init_store_logging();
+            Box::pin(pooler::run(args, shutdown_token()?)).await
         }
         Command::DrillClient(args) => {
             telemetry::init();
-            Box::pin(drill::run(args, stop_signal()?)).await
+            Box::pin(drill::run(args, shutdown_token()?)).await
         }
         // Unreachable: `main` handles the watchdog before parsing.
         Command::Watchdog => Ok(()),
         Command::Install { target } => instance::install(&target),
     };
-    done.map(|()| ExitCode::SUCCESS)
+    result.map(|()| ExitCode::SUCCESS)
 }
 
-async fn fence(
+async fn run_fence(
     cluster: &cli::ClusterArgs,
     store: &str,
     instance: &str,
-    on: bool,
+    should_fence: bool,
 ) -> anyhow::Result<()> {
     let (client, namespace) = cluster.connect().await?;
-    let done = Box::pin(cli::promote_and_fence::fence(
-        client, &namespace, store, instance, on,
+    let message = Box::pin(cli::promote_and_fence::fence(
+        client, &namespace, store, instance, should_fence,
     ))
     .await?;
-    show(&done)
+    show(&message)
 }
 
 /// Returns a token that is canceled on SIGTERM or SIGINT.
-fn stop_signal() -> anyhow::Result<CancellationToken> {
+fn shutdown_token() -> anyhow::Result<CancellationToken> {
     let token = CancellationToken::new();
-    let (mut term, mut int) = (
+    let (mut sigterm, mut sigint) = (
         signal(SignalKind::terminate())?,
         signal(SignalKind::interrupt())?,
     );
     let stop = token.clone();
     tokio::spawn(async move {
         tokio::select! {
-            _ = term.recv() => {}
-            _ = int.recv() => {}
+            _ = sigterm.recv() => {}
+            _ = sigint.recv() => {}
         }
         stop.cancel();
     });
@@ -677,7 +677,7 @@ mod tests {
     /// Without this test, clap would report an invalid definition only when that subcommand is
     /// used.
     #[test]
-    fn the_commands_are_well_formed() {
+    fn command_definitions_are_valid() {
         Cli::command().debug_assert();
     }
 

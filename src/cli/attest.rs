@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, Client};
 
 use super::output::{OutputFormat, json_text};
-use super::status::columns;
+use super::status::format_table;
 use super::{drill_report, errors, record};
 use domicile_api::names;
 use domicile_operator::common::envelopes::StoredEnvelopes;
@@ -29,7 +29,7 @@ use domicile_rules::residency::attestation::{AttestedFinding, ResidencyVerdict, 
 /// What `attest` is told.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[group(id = "attest-options")]
-pub struct Attest {
+pub struct AttestArgs {
     /// List all retained attestations instead of showing the latest one.
     #[arg(long)]
     pub all: bool,
@@ -39,7 +39,7 @@ pub struct Attest {
     pub output: Option<PathBuf>,
 }
 
-impl Attest {
+impl AttestArgs {
     /// Splits `--output` into the format to print and the file to export to.
     fn destination(&self) -> anyhow::Result<(OutputFormat, Option<&Path>)> {
         match self.output.as_deref() {
@@ -57,7 +57,7 @@ impl Attest {
 /// What `verify` is told.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[group(id = "verify-options")]
-pub struct Verify {
+pub struct VerifyArgs {
     /// File to verify: the output of `attest -o` or `drill-report --out`, or an audit log from `requests --record` or the desk.
     pub file: PathBuf,
     /// Trusted public key of the operator, as a PEM file or a key ID (64 hex digits). Can be repeated.
@@ -80,140 +80,140 @@ pub async fn attest(
     client: Client,
     namespace: &str,
     store: &str,
-    args: Attest,
+    args: AttestArgs,
 ) -> anyhow::Result<String> {
     let (format, file) = args.destination()?;
     let name = names::attestations(store);
-    let maps: Api<ConfigMap> = Api::namespaced(client, namespace);
-    let found = errors::find(&maps, &name).await?;
-    let Some(found) = found else {
+    let config_maps: Api<ConfigMap> = Api::namespaced(client, namespace);
+    let config_map = errors::get_optional(&config_maps, &name).await?;
+    let Some(config_map) = config_map else {
         bail!(
             "ConfigMap {name} not found in namespace {namespace}: store {store} does not exist or has no attestation yet. Check the \
              Attested condition with `kubectl domicile status {store}`"
         );
     };
-    let kept = StoredEnvelopes::from_config_map(&found)
+    let stored = StoredEnvelopes::from_config_map(&config_map)
         .parse()
         .with_context(|| format!("failed to parse the attestations in ConfigMap {name}"))?;
-    let export = AttestationExport::new(kept.envelopes, &kept.keys);
-    let checked = chain::verify_chain(&export, &TrustAnchors::default());
+    let export = AttestationExport::new(stored.envelopes, &stored.keys);
+    let verified = chain::verify_chain(&export, &TrustAnchors::default());
     if let Some(file) = file {
         let text = serde_json::to_string_pretty(&export)?;
         std::fs::write(file, text + "\n")
             .with_context(|| format!("failed to write {}", file.display()))?;
-        let checked = checked.with_context(|| {
+        let verified = verified.with_context(|| {
             format!(
                 "wrote {}, but its attestations failed verification",
                 file.display()
             )
         })?;
-        return Ok(summary(file, &checked, &TrustAnchors::default()));
+        return Ok(render_verification(file, &verified, &TrustAnchors::default()));
     }
-    let checked = checked.with_context(|| {
+    let verified = verified.with_context(|| {
         format!("the attestations in ConfigMap {name} failed verification (use `-o FILE` to export them unchanged as evidence)")
     })?;
     Ok(if args.all {
-        format.render(|| list(&checked), || json::list(&checked))
+        format.render(|| render_list(&verified), || json::list(&verified))
     } else {
-        format.render(|| newest(&checked), || json::latest(&checked))
+        format.render(|| render_latest(&verified), || json::latest(&verified))
     })
 }
 
 /// Verifies an exported file offline and returns a text summary. The error names the invalid entry
 /// and the cause.
-pub fn verify(args: &Verify) -> anyhow::Result<String> {
-    verify_as(args, OutputFormat::Text)
+pub fn verify(args: &VerifyArgs) -> anyhow::Result<String> {
+    verify_with_format(args, OutputFormat::Text)
 }
 
 /// Like [`verify`], in the given output format.
-pub fn verify_as(args: &Verify, format: OutputFormat) -> anyhow::Result<String> {
-    let known = TrustAnchors {
+pub fn verify_with_format(args: &VerifyArgs, format: OutputFormat) -> anyhow::Result<String> {
+    let anchors = TrustAnchors {
         keys: args
             .keys
             .iter()
-            .map(|k| key_id(k))
+            .map(|k| resolve_key_id(k))
             .collect::<Result<_, _>>()?,
         head: args
             .head
             .as_deref()
-            .map(|h| hash("--head", h))
+            .map(|h| parse_hash("--head", h))
             .transpose()?,
         since: args
             .since
             .as_deref()
-            .map(|h| hash("--since", h))
+            .map(|h| parse_hash("--since", h))
             .transpose()?,
     };
-    let unread = || format!("failed to read {}", args.file.display());
-    if record::is_one(&args.file).with_context(unread)? {
-        return record::verify(&args.file, &known, format);
+    let read_context = || format!("failed to read {}", args.file.display());
+    if record::is_audit_log(&args.file).with_context(read_context)? {
+        return record::verify(&args.file, &anchors, format);
     }
-    let text = std::fs::read_to_string(&args.file).with_context(unread)?;
-    if drill_report::is_of_drills(&text) {
+    let text = std::fs::read_to_string(&args.file).with_context(read_context)?;
+    if drill_report::is_drill_report(&text) {
         return Ok(match format {
             OutputFormat::Text => {
-                drill_report::verify(&args.file, &text, &known)? + &limits(&known)
+                drill_report::verify(&args.file, &text, &anchors)? + &render_caveats(&anchors)
             }
-            OutputFormat::Json => json_text(&drill_report::verify_json(&args.file, &text, &known)?),
+            OutputFormat::Json => json_text(&drill_report::verify_json(&args.file, &text, &anchors)?),
         });
     }
-    let checked = check(&text, &known)
+    let verified = verify_export(&text, &anchors)
         .with_context(|| format!("verification of {} FAILED", args.file.display()))?;
     Ok(format.render(
-        || summary(&args.file, &checked, &known),
-        || json::verification(&args.file, &checked, &known),
+        || render_verification(&args.file, &verified, &anchors),
+        || json::verification(&args.file, &verified, &anchors),
     ))
 }
 
 /// Parses an attestation export and verifies its chain.
-fn check(text: &str, known: &TrustAnchors) -> anyhow::Result<Vec<VerifiedAttestation>> {
+fn verify_export(text: &str, anchors: &TrustAnchors) -> anyhow::Result<Vec<VerifiedAttestation>> {
     let export: AttestationExport = serde_json::from_str(text).map_err(|e| {
         ChainError::File(format!(
             "the file is not an export of attestations, drill reports or an audit log, or it was modified: {e}"
         ))
     })?;
-    Ok(chain::verify_chain(&export, known)?)
+    Ok(chain::verify_chain(&export, anchors)?)
 }
 
 fn is_hash(text: &str) -> bool {
     text.len() == 64 && text.bytes().all(|b| b.is_ascii_hexdigit())
 }
 
-fn hash(option: &str, text: &str) -> anyhow::Result<String> {
+fn parse_hash(flag: &str, text: &str) -> anyhow::Result<String> {
     ensure!(
         is_hash(text),
-        "{option} requires a hash of 64 hex digits, as printed by `verify`"
+        "{flag} requires a hash of 64 hex digits, as printed by `verify`"
     );
     Ok(text.to_ascii_lowercase())
 }
 
 /// Resolves a `--key` argument, which is a key ID or the path of a PEM file, to a key ID.
-fn key_id(given: &str) -> anyhow::Result<String> {
-    if is_hash(given) {
-        return Ok(given.to_ascii_lowercase());
+fn resolve_key_id(key_arg: &str) -> anyhow::Result<String> {
+    if is_hash(key_arg) {
+        return Ok(key_arg.to_ascii_lowercase());
     }
-    let text = std::fs::read_to_string(given).with_context(|| {
-        format!("failed to read {given} (--key requires a PEM file or a key ID of 64 hex digits)")
+    let text = std::fs::read_to_string(key_arg).with_context(|| {
+        format!("failed to read {key_arg} (--key requires a PEM file or a key ID of 64 hex digits)")
     })?;
-    let key = PublicKey::from_pem(&text).with_context(|| given.to_owned())?;
+    let key = PublicKey::from_pem(&text).with_context(|| key_arg.to_owned())?;
     Ok(key.id())
 }
 
 /// Renders the result of a successful verification, including the keys and hashes that it relies
 /// on.
-fn summary(file: &Path, checked: &[VerifiedAttestation], known: &TrustAnchors) -> String {
+fn render_verification(file: &Path, verified: &[VerifiedAttestation], anchors: &TrustAnchors) -> String {
     let mut out = String::new();
-    let (Some(first), Some(last)) = (checked.first(), checked.last()) else {
+    let (Some(first), Some(last)) = (verified.first(), verified.last()) else {
         return out;
     };
-    let count = |v: ResidencyVerdict| checked.iter().filter(|c| c.content.verdict == v).count();
+    let count = |v: ResidencyVerdict| verified.iter().filter(|c| c.content.verdict == v).count();
     let store = &last.statement.store;
     // Writing to a String can't fail.
     let _ = writeln!(
         out,
         "{}: verified {} of store {}/{}",
         file.display(),
-        entries(checked.len()),
+        format_attestation_count(verified.len()),
         store.namespace,
         store.name,
     );
@@ -232,20 +232,20 @@ fn summary(file: &Path, checked: &[VerifiedAttestation], known: &TrustAnchors) -
         count(ResidencyVerdict::Unknown),
         count(ResidencyVerdict::Outside)
     );
-    for (key, (from, to)) in signers(checked) {
-        let (_, how) = key_origin(known.keys.contains(key), first.key_id == key);
+    for (key, (from, to)) in signed_ranges(verified) {
+        let (_, origin) = key_origin(anchors.keys.contains(key), first.key_id == key);
         let range = if from == to {
             format!("entry {from}")
         } else {
             format!("entries {from} to {to}")
         };
-        let _ = writeln!(out, "  key       {key} signed {range}: {how}");
+        let _ = writeln!(out, "  key       {key} signed {range}: {origin}");
     }
     let _ = writeln!(
         out,
         "  head      {} (hash of the last entry{})",
         last.hash,
-        match &known.head {
+        match &anchors.head {
             Some(_) => "; matches --head",
             None => "",
         }
@@ -261,8 +261,8 @@ fn summary(file: &Path, checked: &[VerifiedAttestation], known: &TrustAnchors) -
             let _ = writeln!(out, "  previous  none (the first entry starts the chain)");
         }
     }
-    out.push_str(&notes(checked));
-    out.push_str(&limits(known));
+    out.push_str(&render_notes(verified));
+    out.push_str(&render_caveats(anchors));
     out
 }
 
@@ -279,9 +279,9 @@ pub(super) fn key_origin(trusted: bool, is_first: bool) -> (&'static str, &'stat
 }
 
 /// Renders the warnings about what cannot be proven without `--key` and `--head`.
-pub(super) fn limits(known: &TrustAnchors) -> String {
+pub(super) fn render_caveats(anchors: &TrustAnchors) -> String {
     let mut out = String::new();
-    if known.keys.is_empty() {
+    if anchors.keys.is_empty() {
         let _ = writeln!(
             out,
             "\nThe public key was read from the file itself, so this does not prove that the operator signed the file. Compare the key ID\n\
@@ -289,7 +289,7 @@ pub(super) fn limits(known: &TrustAnchors) -> String {
             names::ATTESTATION_KEYS
         );
     }
-    if known.head.is_none() {
+    if anchors.head.is_none() {
         let _ = writeln!(
             out,
             "\nEntries removed from the end cannot be detected from the file alone. Compare the head hash with the one in the operator's\n\
@@ -299,7 +299,7 @@ pub(super) fn limits(known: &TrustAnchors) -> String {
     out
 }
 
-fn entries(count: usize) -> String {
+fn format_attestation_count(count: usize) -> String {
     match count {
         1 => "1 attestation".to_owned(),
         n => format!("{n} attestations"),
@@ -307,27 +307,27 @@ fn entries(count: usize) -> String {
 }
 
 /// Returns each signing key with the first and last sequence number that it signed, in chain order.
-fn signers(checked: &[VerifiedAttestation]) -> Vec<(&str, (u64, u64))> {
+fn signed_ranges(verified: &[VerifiedAttestation]) -> Vec<(&str, (u64, u64))> {
     let mut order: Vec<&str> = Vec::new();
-    let mut numbers: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
-    for entry in checked {
+    let mut ranges: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
+    for entry in verified {
         let sequence = entry.statement.sequence;
-        if !numbers.contains_key(entry.key_id.as_str()) {
+        if !ranges.contains_key(entry.key_id.as_str()) {
             order.push(&entry.key_id);
         }
-        let range = numbers.entry(&entry.key_id).or_insert((sequence, sequence));
+        let range = ranges.entry(&entry.key_id).or_insert((sequence, sequence));
         range.1 = sequence;
     }
     order
         .into_iter()
-        .filter_map(|key| Some((key, *numbers.get(key)?)))
+        .filter_map(|key| Some((key, *ranges.get(key)?)))
         .collect()
 }
 
 /// Renders the notes that entries carry about their position in the chain.
-fn notes(checked: &[VerifiedAttestation]) -> String {
+fn render_notes(verified: &[VerifiedAttestation]) -> String {
     let mut out = String::new();
-    for entry in checked {
+    for entry in verified {
         if let Some(note) = &entry.statement.note {
             let _ = writeln!(
                 out,
@@ -340,12 +340,12 @@ fn notes(checked: &[VerifiedAttestation]) -> String {
 }
 
 /// Renders a table with one row per attestation.
-fn list(checked: &[VerifiedAttestation]) -> String {
+fn render_list(verified: &[VerifiedAttestation]) -> String {
     let mut rows =
         vec![["ENTRY", "OBSERVED", "VERDICT", "FINDINGS", "HASH", "NOTE"].map(str::to_owned)];
-    for entry in checked {
+    for entry in verified {
         let statement = &entry.statement;
-        let what = match &statement.content {
+        let findings_summary = match &statement.content {
             StatementBody::Full(_) => format!("{} data copies and channels", entry.content.findings.len()),
             StatementBody::Same(full) => format!("same as entry {}", full.sequence),
         };
@@ -353,18 +353,18 @@ fn list(checked: &[VerifiedAttestation]) -> String {
             statement.sequence.to_string(),
             statement.observed_at.to_string(),
             entry.content.verdict.to_string(),
-            what,
+            findings_summary,
             entry.hash.clone(),
             statement.note.clone().unwrap_or_default(),
         ]);
     }
-    columns(&rows)
+    format_table(&rows)
 }
 
 /// Renders the latest attestation in detail.
-fn newest(checked: &[VerifiedAttestation]) -> String {
+fn render_latest(verified: &[VerifiedAttestation]) -> String {
     let mut out = String::new();
-    let (Some(first), Some(last)) = (checked.first(), checked.last()) else {
+    let (Some(first), Some(last)) = (verified.first(), verified.last()) else {
         return out;
     };
     let VerifiedAttestation {
@@ -375,7 +375,7 @@ fn newest(checked: &[VerifiedAttestation]) -> String {
         "{}/{}  entry {}, observed {}",
         statement.store.namespace, statement.store.name, statement.sequence, statement.observed_at
     );
-    let _ = writeln!(out, "  verdict  {}", verdict_words(content));
+    let _ = writeln!(out, "  verdict  {}", describe_verdict(content));
     match (&content.policy, &content.not_applied) {
         (Some(policy), _) => {
             let citation = if policy.citation.is_empty() {
@@ -397,11 +397,11 @@ fn newest(checked: &[VerifiedAttestation]) -> String {
                 );
             }
         }
-        (None, why) => {
+        (None, reason) => {
             let _ = writeln!(
                 out,
                 "  policy   none applies: {}",
-                why.as_deref().unwrap_or("-")
+                reason.as_deref().unwrap_or("-")
             );
         }
     }
@@ -436,26 +436,26 @@ fn newest(checked: &[VerifiedAttestation]) -> String {
         let _ = writeln!(out, "  note     {note}");
     }
     out.push('\n');
-    out.push_str(&findings(&content.findings));
+    out.push_str(&render_findings(&content.findings));
     out.push('\n');
     let mut rows = vec![["NOT OBSERVED", "REASON"].map(str::to_owned)];
     // List data that should have been observed before data that is out of scope.
-    let (now, standing): (Vec<_>, Vec<_>) = content.unobserved.iter().partition(|u| !u.out_of_scope);
-    for unobserved in now.into_iter().chain(standing) {
-        let of = unobserved.subject.as_deref();
+    let (unexpected, out_of_scope): (Vec<_>, Vec<_>) = content.unobserved.iter().partition(|u| !u.out_of_scope);
+    for unobserved in unexpected.into_iter().chain(out_of_scope) {
+        let subject = unobserved.subject.as_deref();
         rows.push([
-            of.map_or_else(
+            subject.map_or_else(
                 || unobserved.kind.to_string(),
-                |of| format!("{} of {of}", unobserved.kind),
+                |subject| format!("{} of {subject}", unobserved.kind),
             ),
             unobserved.reason.clone(),
         ]);
     }
-    out.push_str(&columns(&rows));
+    out.push_str(&format_table(&rows));
     out
 }
 
-fn verdict_words(content: &AttestationContent) -> &'static str {
+fn describe_verdict(content: &AttestationContent) -> &'static str {
     match content.verdict {
         ResidencyVerdict::Within => {
             "within policy: all observed data is in locations that the residency policy permits"
@@ -469,35 +469,35 @@ fn verdict_words(content: &AttestationContent) -> &'static str {
     }
 }
 
-fn findings(findings: &[AttestedFinding]) -> String {
+fn render_findings(findings: &[AttestedFinding]) -> String {
     let mut rows = vec![
         [
             "KIND", "NAME", "REGION", "ZONE", "NODE", "VERDICT", "EVIDENCE",
         ]
         .map(str::to_owned),
     ];
-    let or = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".to_owned());
+    let or_dash = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".to_owned());
     for finding in findings {
-        let seen: Vec<String> = finding.observed.iter().map(ToString::to_string).collect();
+        let evidence: Vec<String> = finding.observed.iter().map(ToString::to_string).collect();
         rows.push([
             finding.kind.to_string(),
             finding.name.clone(),
-            or(&finding.place.region),
-            or(&finding.place.zone),
-            or(&finding.place.node),
+            or_dash(&finding.place.region),
+            or_dash(&finding.place.zone),
+            or_dash(&finding.place.node),
             finding.verdict.to_string(),
-            seen.join("; "),
+            evidence.join("; "),
         ]);
     }
-    let mut out = columns(&rows);
+    let mut out = format_table(&rows);
     // Print each reason once: a replication channel shares the reason of the data copy that it
     // leads to.
-    let mut said = BTreeSet::new();
+    let mut printed_reasons = BTreeSet::new();
     for finding in findings {
-        if let Some(because) = &finding.reason
-            && said.insert(because)
+        if let Some(reason) = &finding.reason
+            && printed_reasons.insert(reason)
         {
-            let _ = writeln!(out, "  {} {}: {because}", finding.kind, finding.name);
+            let _ = writeln!(out, "  {} {}: {reason}", finding.kind, finding.name);
         }
     }
     out

@@ -18,13 +18,13 @@ use domicile_api::store_backup::{BackupSpan, BackupStatus, RestoreTestResult, Re
 use domicile_api::{PrivacyDataStore, conditions, names};
 
 /// Fetches a store and renders its backups.
-pub async fn one(
+pub async fn describe(
     client: Client,
     namespace: &str,
     name: &str,
     format: OutputFormat,
 ) -> anyhow::Result<String> {
-    let store = status::get(&client, namespace, name).await?;
+    let store = status::get_store(&client, namespace, name).await?;
     Ok(format.render(
         || render(&store, Timestamp::now()),
         || json::details(&store),
@@ -43,7 +43,7 @@ pub async fn list(
     };
     let stores = stores.list(&ListParams::default()).await?.items;
     Ok(format.render(
-        || table(&stores, namespace.is_none(), Timestamp::now()),
+        || render_table(&stores, namespace.is_none(), Timestamp::now()),
         || json::list(&stores),
     ))
 }
@@ -57,10 +57,10 @@ pub fn render(store: &PrivacyDataStore, now: Timestamp) -> String {
         store.name_any()
     );
     let status = store.status.clone().unwrap_or_default();
-    let there = status.backup.as_ref();
-    let there = there.is_some_and(|known| !known.backups.is_empty());
+    let has_backups = status.backup.as_ref();
+    let has_backups = has_backups.is_some_and(|backup_status| !backup_status.backups.is_empty());
     match &store.spec.backup {
-        None if there => out.push_str("backups are disabled; existing backups are kept\n"),
+        None if has_backups => out.push_str("backups are disabled; existing backups are kept\n"),
         None => out.push_str("backups are not configured; see docs/backups.md to enable them\n"),
         Some(backup) => {
             let _ = writeln!(
@@ -68,17 +68,17 @@ pub fn render(store: &PrivacyDataStore, now: Timestamp) -> String {
                 "backup location {}, retention {} days",
                 backup.location_ref.name, backup.keep_days
             );
-            let told = status
+            let condition = status
                 .conditions
                 .iter()
                 .find(|c| c.type_ == conditions::BACKED_UP);
-            if let Some(told) = told.filter(|c| c.status != "True") {
-                let _ = writeln!(out, "BackedUp: {}  {}", told.status, told.message);
+            if let Some(condition) = condition.filter(|c| c.status != "True") {
+                let _ = writeln!(out, "BackedUp: {}  {}", condition.status, condition.message);
             }
         }
     }
-    if let Some(known) = &status.backup {
-        out.push_str(&backups(known, store.spec.backup.is_some(), now));
+    if let Some(backup_status) = &status.backup {
+        out.push_str(&render_backup_status(backup_status, store.spec.backup.is_some(), now));
     }
     if has_unescrowed_keys(store) {
         let _ = writeln!(
@@ -89,18 +89,18 @@ pub fn render(store: &PrivacyDataStore, now: Timestamp) -> String {
         );
     }
     if let Some(record) = &status.restored {
-        let _ = writeln!(out, "\nrestored from {}", told(record));
+        let _ = writeln!(out, "\nrestored from {}", describe_restore(record));
     }
     out
 }
 
 /// Returns whether the store has or takes backups whose keys exist only in its Secret.
 fn has_unescrowed_keys(store: &PrivacyDataStore) -> bool {
-    let known = store
+    let backup_status = store
         .status
         .as_ref()
         .and_then(|status| status.backup.as_ref());
-    let has_backups = known.is_some_and(|known| !known.backups.is_empty());
+    let has_backups = backup_status.is_some_and(|backup_status| !backup_status.backups.is_empty());
     store
         .spec
         .backup
@@ -110,71 +110,71 @@ fn has_unescrowed_keys(store: &PrivacyDataStore) -> bool {
 
 /// Renders the recovery windows, base backups and last restore test. `enabled` is whether backups
 /// are still being taken.
-fn backups(known: &BackupStatus, goes_on: bool, now: Timestamp) -> String {
+fn render_backup_status(backup_status: &BackupStatus, enabled: bool, now: Timestamp) -> String {
     let mut out = String::new();
-    if let Some(note) = known.message.as_ref().filter(|_| known.reason.is_none()) {
+    if let Some(note) = backup_status.message.as_ref().filter(|_| backup_status.reason.is_none()) {
         let _ = writeln!(out, "note: {note}");
     }
-    match (&known.earliest, &known.latest) {
+    match (&backup_status.earliest, &backup_status.latest) {
         (Some(from), Some(to)) => {
-            let since = match known.reason {
-                _ if !goes_on => "",
+            let suffix = match backup_status.reason {
+                _ if !enabled => "",
                 None => "; commits after this window are archived within seconds",
                 Some(_) => {
                     "; commits after this window may not be recoverable until the store's condition BackedUp is True"
                 }
             };
-            let (from, to, ago) = (show(from), show(to), ago(to, now));
-            let _ = writeln!(out, "recovery window: {from} to {to} ({ago} ago){since}");
+            let (from, to, age) = (format_time(from), format_time(to), format_age(to, now));
+            let _ = writeln!(out, "recovery window: {from} to {to} ({age} ago){suffix}");
         }
-        _ if known.spans.is_empty() => out.push_str("no recovery point is available yet\n"),
+        _ if backup_status.spans.is_empty() => out.push_str("no recovery point is available yet\n"),
         _ => {}
     }
-    let told = |span: &&BackupSpan| known.earliest.as_ref() != Some(&span.from);
-    for span in known.spans.iter().filter(told) {
-        let (from, to) = (show(&span.from), show(&span.to));
+    let is_older_window = |span: &&BackupSpan| backup_status.earliest.as_ref() != Some(&span.from);
+    for span in backup_status.spans.iter().filter(is_older_window) {
+        let (from, to) = (format_time(&span.from), format_time(&span.to));
         let _ = writeln!(out, "recovery window: {from} to {to}");
     }
-    if !known.backups.is_empty() {
+    if !backup_status.backups.is_empty() {
         let _ = writeln!(
             out,
             "\n{:<18} {:<21} {:>9}",
             "BASE BACKUP", "FINISHED", "MIB"
         );
     }
-    for backup in &known.backups {
+    for backup in &backup_status.backups {
         let _ = writeln!(
             out,
             "{:<18} {:<21} {:>9}",
             backup.id,
-            show(&backup.finished_at),
+            format_time(&backup.finished_at),
             (backup.bytes + (1 << 20) - 1) >> 20
         );
     }
-    if let Some(wanted) = &known.wanted {
-        let _ = writeln!(out, "{:<18} in progress on {}", wanted.id, wanted.instance);
+    if let Some(running) = &backup_status.wanted {
+        let _ = writeln!(out, "{:<18} in progress on {}", running.id, running.instance);
     }
-    if let Some(drill) = &known.last_drill {
-        out.push_str(&drilled(drill, now));
+    if let Some(restore_test) = &backup_status.last_drill {
+        out.push_str(&render_restore_test(restore_test, now));
     }
     out
 }
 
-fn drilled(drill: &RestoreTestResult, now: Timestamp) -> String {
+fn render_restore_test(restore_test: &RestoreTestResult, now: Timestamp) -> String {
     let mut out = format!(
         "\nlast restore test, {} ago: {}",
-        ago(&drill.finished_at, now),
-        if drill.passed { "passed" } else { "FAILED" }
+        format_age(&restore_test.finished_at, now),
+        if restore_test.passed { "passed" } else { "FAILED" }
     );
-    if let Some(why) = &drill.message {
-        let _ = write!(out, ": {why}");
+    if let Some(message) = &restore_test.message {
+        let _ = write!(out, ": {message}");
     }
     out.push('\n');
-    if let Some(record) = &drill.record {
+    if let Some(record) = &restore_test.record {
         let seconds = record.fetch_seconds + record.replay_seconds + record.erase_seconds;
-        let _ = writeln!(out, "  {}; took {seconds} s", told(record));
+        let _ = writeln!(out, "  {}; took {seconds} s", describe_restore(record));
     }
-    if let Some(lost) = drill.lost_seconds {
+    if let Some(lost) = restore_test.lost_seconds {
         let _ = writeln!(
             out,
             "  measured RPO: losing all instances would have lost the last {lost} s of commits"
@@ -184,9 +184,9 @@ fn drilled(drill: &RestoreTestResult, now: Timestamp) -> String {
 }
 
 /// Summarizes a restore: its source, its last commit and the erasures that were replayed.
-fn told(record: &RestoreRecord) -> String {
+fn describe_restore(record: &RestoreRecord) -> String {
     let commit = record.last_commit.as_ref();
-    let commit = commit.map_or_else(String::new, |at| format!(" as of {}", show(at)));
+    let commit = commit.map_or_else(String::new, |at| format!(" as of {}", format_time(at)));
     let warning = record.skipped_rules_warning();
     let warning = warning.map_or_else(String::new, |warning| format!("; {warning}"));
     format!(
@@ -196,69 +196,69 @@ fn told(record: &RestoreRecord) -> String {
     )
 }
 
-fn table(stores: &[PrivacyDataStore], all: bool, now: Timestamp) -> String {
+fn render_table(stores: &[PrivacyDataStore], all_namespaces: bool, now: Timestamp) -> String {
     if stores.is_empty() {
         return "no stores found\n".to_owned();
     }
     let mut out = String::new();
-    let place = if all {
+    let namespace_column = if all_namespaces {
         format!("{:<20} ", "NAMESPACE")
     } else {
         String::new()
     };
     let _ = writeln!(
         out,
-        "{place}{:<24} {:<9} {:<21} {:<10} MESSAGE",
+        "{namespace_column}{:<24} {:<9} {:<21} {:<10} MESSAGE",
         "STORE", "BACKED UP", "RECOVERABLE FROM", "LAST TEST"
     );
     for store in stores {
-        let place = if all {
+        let namespace_column = if all_namespaces {
             format!("{:<20} ", store.namespace().unwrap_or_default())
         } else {
             String::new()
         };
         let status = store.status.clone().unwrap_or_default();
-        let told = status
+        let condition = status
             .conditions
             .iter()
             .find(|c| c.type_ == conditions::BACKED_UP);
-        let known = status.backup.unwrap_or_default();
-        let drilled = known.last_drill.map(|d| ago(&d.finished_at, now));
-        let (is, why) = match (&store.spec.backup, told) {
+        let backup_status = status.backup.unwrap_or_default();
+        let last_test_age = backup_status.last_drill.map(|d| format_age(&d.finished_at, now));
+        let (backed_up, message) = match (&store.spec.backup, condition) {
             (None, _) => ("no", "spec.backup is not set"),
             (Some(_), None) => ("-", ""),
-            (Some(_), Some(told)) if told.status == "True" => ("yes", ""),
-            (Some(_), Some(told)) => ("NO", told.message.as_str()),
+            (Some(_), Some(condition)) if condition.status == "True" => ("yes", ""),
+            (Some(_), Some(condition)) => ("NO", condition.message.as_str()),
         };
         let line = format!(
-            "{place}{:<24} {is:<9} {:<21} {:<10} {why}",
+            "{namespace_column}{:<24} {backed_up:<9} {:<21} {:<10} {message}",
             store.name_any(),
-            known.earliest.as_ref().map_or_else(|| "-".into(), show),
-            drilled.unwrap_or_else(|| "-".into()),
+            backup_status.earliest.as_ref().map_or_else(|| "-".into(), format_time),
+            last_test_age.unwrap_or_else(|| "-".into()),
         );
         let _ = writeln!(out, "{}", line.trim_end());
     }
     out
 }
 
-fn show(at: &MicroTime) -> String {
+fn format_time(at: &MicroTime) -> String {
     at.0.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
-fn ago(at: &MicroTime, now: Timestamp) -> String {
-    in_one_unit(now.duration_since(at.0))
+fn format_age(at: &MicroTime, now: Timestamp) -> String {
+    format_duration(now.duration_since(at.0))
 }
 
 /// Formats a duration in a single unit, such as "3 days" or "90 s". Negative durations count as
 /// zero.
-pub(super) fn in_one_unit(passed: SignedDuration) -> String {
-    let passed = passed.max(SignedDuration::ZERO);
-    let (days, hours, minutes) = (passed.as_hours() / 24, passed.as_hours(), passed.as_mins());
+pub(super) fn format_duration(duration: SignedDuration) -> String {
+    let duration = duration.max(SignedDuration::ZERO);
+    let (days, hours, minutes) = (duration.as_hours() / 24, duration.as_hours(), duration.as_mins());
     match (days, hours, minutes) {
         (2.., _, _) => format!("{days} days"),
         (_, 2.., _) => format!("{hours} h"),
         (_, _, 2..) => format!("{minutes} min"),
-        _ => format!("{} s", passed.as_secs()),
+        _ => format!("{} s", duration.as_secs()),
     }
 }
 
@@ -281,28 +281,28 @@ mod tests {
     }
 
     #[test]
-    fn a_store_shows_what_can_be_restored() {
+    fn renders_recovery_windows_and_last_restore_test() {
         let now: Timestamp = "2026-11-22T12:00:00Z".parse().unwrap();
         let record = json!({
             "store": "shelf/books", "backup": "20261120T020000Z", "lastCommit": "2026-11-21T09:41:00.5Z", "lsn": "1/3000028",
             "listed": 40, "erased": 12, "left": 0, "fetchSeconds": 3, "replaySeconds": 5, "eraseSeconds": 1,
             "finishedAt": "2026-11-22T11:00:00Z",
         });
-        let known = json!({"backup": {
+        let status = json!({"backup": {
             "earliest": "2026-11-08T02:10:00Z", "latest": "2026-11-22T11:58:00Z",
             "backups": [{"id": "20261122T020000Z", "finishedAt": "2026-11-22T02:10:00Z", "bytes": 5_000_000}],
             "spans": [{"from": "2026-11-08T02:10:00Z", "to": "2026-11-22T11:58:00Z"}, {"from": "2026-11-01T02:10:00Z", "to": "2026-11-07T09:00:00Z"}],
             "lastDrill": {"finishedAt": "2026-11-22T11:00:00Z", "passed": true, "record": record, "lostSeconds": 4},
         }});
         let backup = json!({"locationRef": {"name": "west"}});
-        let mut troubled = known.clone();
-        troubled["backup"]["reason"] = json!("LogBehind");
-        let text = render(&store(&backup, &troubled), now);
+        let mut lagging = status.clone();
+        lagging["backup"]["reason"] = json!("LogBehind");
+        let text = render(&store(&backup, &lagging), now);
         assert!(
             text.contains("(2 min ago); commits after this window may not be recoverable"),
             "{text}"
         );
-        let text = render(&store(&backup, &known), now);
+        let text = render(&store(&backup, &status), now);
         assert_eq!(
             text,
             "shelf/books  backup location west, retention 14 days\n\
@@ -321,7 +321,7 @@ mod tests {
              warning: Secret books-backup-keys holds the only copy of the backup encryption keys. Deleting the Secret or its namespace \
              makes all backups unreadable. Set spec.backup.recoveryRecipient to keep a second copy (see docs/backups.md)\n"
         );
-        let document = json::details(&store(&backup, &known));
+        let document = json::details(&store(&backup, &status));
         assert_eq!(
             (&document["location"], &document["retentionDays"]),
             (&json!("west"), &json!(14))
@@ -340,14 +340,14 @@ mod tests {
         assert_eq!(document["lastRestoreTest"]["rpoSeconds"], 4);
         assert_eq!(document["lastRestoreTest"]["restore"]["durationSeconds"], 9);
         assert_eq!(document["keysOnlyInSecret"], "books-backup-keys");
-        let kept = json!({"locationRef": {"name": "west"}, "recoveryRecipient": "age1pq1a"});
-        let text = render(&store(&kept, &known), now);
+        let escrowed = json!({"locationRef": {"name": "west"}, "recoveryRecipient": "age1pq1a"});
+        let text = render(&store(&escrowed, &status), now);
         assert!(
             !text.contains("the only copy of the backup encryption keys"),
             "{text}"
         );
         // Existing backups remain restorable after backups are disabled.
-        let text = render(&store(&json!(null), &known), now);
+        let text = render(&store(&json!(null), &status), now);
         for part in [
             "backups are disabled",
             "to 2026-11-22T11:58:00Z (2 min ago)\n",
@@ -359,10 +359,10 @@ mod tests {
     }
 
     #[test]
-    fn who_has_no_backups_is_told_so() {
+    fn reports_unconfigured_and_failing_backups() {
         let now = Timestamp::UNIX_EPOCH;
-        let without = store(&json!(null), &json!({}));
-        assert!(render(&without, now).contains("backups are not configured"));
+        let unconfigured = store(&json!(null), &json!({}));
+        assert!(render(&unconfigured, now).contains("backups are not configured"));
         let failing = json!({"conditions": [{
             "type": "BackedUp", "status": "False", "reason": "BucketFails", "message": "there is no bucket x",
             "lastTransitionTime": "2026-11-22T11:00:00Z",
@@ -376,7 +376,7 @@ mod tests {
                 "recoverableFrom": null, "lastRestoreTestAt": null,
             }]})
         );
-        let table = table(&[without, failing], false, now);
+        let table = render_table(&[unconfigured, failing], false, now);
         assert!(table.contains("books                    NO        -                     -          there is no bucket x\n"), "{table}");
         assert!(table.contains(" no "), "{table}");
     }

@@ -13,10 +13,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::ClusterArgs;
-use super::ask_postgres::{Whom, ask};
-use super::backups::in_one_unit;
+use super::ask_postgres::{InstanceArgs, query_json};
+use super::backups::format_duration;
 use super::output::OutputFormat;
-use super::status::{columns, get};
+use super::status::{format_table, get_store};
 use domicile_api::PrivacyDataStore;
 
 /// Selects the sessions that wait for locks, their blockers, and the number of commits that wait
@@ -25,7 +25,7 @@ use domicile_api::PrivacyDataStore;
 /// PostgreSQL reports a row lock wait as a wait for a transaction ID, so the table is taken from
 /// the tuple lock that the waiter holds. Table names can be resolved only in the database that the
 /// query runs in.
-pub const QUERY: &str = "WITH locks AS MATERIALIZED (SELECT * FROM pg_locks), \
+pub const LOCK_WAITS_SQL: &str = "WITH locks AS MATERIALIZED (SELECT * FROM pg_locks), \
     waits AS MATERIALIZED (SELECT l.*, clock_timestamp() - coalesce(l.waitstart, clock_timestamp()) AS passed, \
         ARRAY(SELECT DISTINCT b FROM unnest(pg_blocking_pids(l.pid)) b ORDER BY b) AS behind FROM locks l WHERE NOT l.granted), \
     waiting AS (SELECT w.pid AS process, coalesce(a.usename::text, a.backend_type) AS role, a.datname AS database, w.behind, \
@@ -50,31 +50,31 @@ pub const QUERY: &str = "WITH locks AS MATERIALIZED (SELECT * FROM pg_locks), \
 
 /// The result of [`LOCK_WAITS_SQL`].
 #[derive(Clone, Debug, Deserialize)]
-pub struct Blocked {
-    waiting: Vec<Waiting>,
-    holding: Vec<Holding>,
+pub struct LockWaits {
+    waiting: Vec<WaitingSession>,
+    holding: Vec<BlockingSession>,
     /// Number of commits that are waiting for synchronous standbys.
     commits: u64,
 }
 
 /// A backend that is waiting for a lock.
 #[derive(Clone, Debug, Deserialize)]
-struct Waiting {
+struct WaitingSession {
     /// PID of the backend.
     process: i32,
     role: String,
     database: Option<String>,
     /// Description of the locked object, such as "a row of public.loan".
-    what: String,
+    #[serde(rename = "what")] lock_target: String,
     since: String,
     seconds: i64,
     /// PIDs that hold the lock or are ahead in its wait queue. PID 0 is a prepared transaction.
-    behind: Vec<i32>,
+    #[serde(rename = "behind")] blocked_by: Vec<i32>,
 }
 
 /// A backend that blocks other backends.
 #[derive(Clone, Debug, Deserialize)]
-struct Holding {
+struct BlockingSession {
     /// PID of the backend.
     process: i32,
     role: String,
@@ -90,7 +90,7 @@ struct Holding {
     /// Age of the current transaction.
     seconds: Option<i64>,
     /// Whether the backend has committed locally and is waiting for a synchronous standby.
-    commits: bool,
+    #[serde(rename = "commits")] waiting_for_standby: bool,
 }
 
 /// Queries the lock waits of a store and renders them.
@@ -98,116 +98,116 @@ pub async fn run(
     client: Client,
     namespace: &str,
     name: &str,
-    whom: &Whom,
+    target: &InstanceArgs,
     cluster: &ClusterArgs,
     format: OutputFormat,
 ) -> anyhow::Result<String> {
-    let store = get(&client, namespace, name).await?;
+    let store = get_store(&client, namespace, name).await?;
     let database = &store.spec.database.name;
-    let answer: Blocked = ask((&store, namespace), whom, database, QUERY, cluster).await?;
+    let lock_waits: LockWaits = query_json((&store, namespace), target, database, LOCK_WAITS_SQL, cluster).await?;
     Ok(format.render(
-        || render(&store, namespace, whom, &answer),
-        || to_json(name, &answer),
+        || render(&store, namespace, target, &lock_waits),
+        || to_json(name, &lock_waits),
     ))
 }
 
 /// Returns SQL that terminates a backend only if it is still in the transaction that started at
 /// `xact_start`. This protects later transactions and sessions that reuse the PID.
 #[must_use]
-pub fn ending(process: i32, began: &str) -> String {
+pub fn terminate_transaction_sql(pid: i32, xact_start: &str) -> String {
     format!(
-        "select pg_terminate_backend(pid) from pg_stat_activity where pid = {process} and xact_start = '{began}'"
+        "select pg_terminate_backend(pid) from pg_stat_activity where pid = {pid} and xact_start = '{xact_start}'"
     )
 }
 
 /// Returns SQL that terminates an idle backend holding a session-level lock, unless it has since
 /// started a transaction.
 #[must_use]
-pub fn ending_idle(process: i32, connected: &str) -> String {
+pub fn terminate_idle_session_sql(pid: i32, backend_start: &str) -> String {
     format!(
-        "select pg_terminate_backend(pid) from pg_stat_activity where pid = {process} and backend_start = '{connected}' and xact_start is null"
+        "select pg_terminate_backend(pid) from pg_stat_activity where pid = {pid} and backend_start = '{backend_start}' and xact_start is null"
     )
 }
 
-impl Holding {
+impl BlockingSession {
     /// Returns the statement that terminates this session, or `None` for a background process or a
     /// commit that waits for a standby.
     fn terminate_sql(&self) -> Option<String> {
         match (&self.began, &self.connected) {
-            _ if self.commits || !self.client => None,
-            (Some(began), _) => Some(ending(self.process, began)),
-            (None, Some(connected)) => Some(ending_idle(self.process, connected)),
+            _ if self.waiting_for_standby || !self.client => None,
+            (Some(xact_start), _) => Some(terminate_transaction_sql(self.process, xact_start)),
+            (None, Some(backend_start)) => Some(terminate_idle_session_sql(self.process, backend_start)),
             (None, None) => None,
         }
     }
 }
 
-impl Blocked {
+impl LockWaits {
     /// Returns the blocking sessions that are not waiting for a lock themselves.
-    fn root_blockers(&self) -> Vec<&Holding> {
+    fn root_blockers(&self) -> Vec<&BlockingSession> {
         self.holding
             .iter()
-            .filter(|h| !self.waits(h.process))
+            .filter(|blocker| !self.is_waiting(blocker.process))
             .collect()
     }
 
     /// Counts the sessions that `pid` blocks, directly or transitively.
-    fn held_up_by(&self, process: i32) -> usize {
-        let mut reached = BTreeSet::from([process]);
+    fn count_blocked_by(&self, pid: i32) -> usize {
+        let mut reached = BTreeSet::from([pid]);
         loop {
-            let behind = |w: &&Waiting| w.behind.iter().any(|b| reached.contains(b));
-            let more: Vec<i32> = self
+            let is_blocked = |waiter: &&WaitingSession| waiter.blocked_by.iter().any(|b| reached.contains(b));
+            let blocked_pids: Vec<i32> = self
                 .waiting
                 .iter()
-                .filter(behind)
-                .map(|w| w.process)
+                .filter(is_blocked)
+                .map(|waiter| waiter.process)
                 .collect();
-            let before = reached.len();
-            reached.extend(more);
-            if reached.len() == before {
-                return before - 1;
+            let previous_len = reached.len();
+            reached.extend(blocked_pids);
+            if reached.len() == previous_len {
+                return previous_len - 1;
             }
         }
     }
 
-    fn waits(&self, process: i32) -> bool {
-        self.waiting.iter().any(|w| w.process == process)
+    fn is_waiting(&self, pid: i32) -> bool {
+        self.waiting.iter().any(|waiter| waiter.process == pid)
     }
 }
 
-fn lasted(seconds: i64) -> String {
-    in_one_unit(SignedDuration::from_secs(seconds))
+fn format_seconds(seconds: i64) -> String {
+    format_duration(SignedDuration::from_secs(seconds))
 }
 
 /// Renders the lock waits as text.
 #[must_use]
-pub fn render(store: &PrivacyDataStore, namespace: &str, whom: &Whom, seen: &Blocked) -> String {
+pub fn render(store: &PrivacyDataStore, namespace: &str, target: &InstanceArgs, lock_waits: &LockWaits) -> String {
     let name = store.name_any();
     let mut out = String::new();
-    match seen.waiting.iter().map(|w| w.seconds).max() {
+    match lock_waits.waiting.iter().map(|waiter| waiter.seconds).max() {
         None => {
             let _ = writeln!(out, "no session is waiting for a lock in store {name}");
         }
         Some(longest) => {
-            let (count, longest) = (seen.waiting.len(), lasted(longest));
-            let who = if count == 1 {
+            let (count, longest) = (lock_waits.waiting.len(), format_seconds(longest));
+            let phrase = if count == 1 {
                 "session is waiting"
             } else {
                 "sessions are waiting"
             };
             let _ = writeln!(
                 out,
-                "{count} {who} for a lock in store {name}; the longest wait is {longest}\n"
+                "{count} {phrase} for a lock in store {name}; the longest wait is {longest}\n"
             );
-            out.push_str(&waiting(seen));
-            out.push_str(&in_the_way(namespace, &name, whom, seen));
+            out.push_str(&render_waiters(lock_waits));
+            out.push_str(&render_blockers(namespace, &name, target, lock_waits));
         }
     }
-    if seen.commits > 0 {
+    if lock_waits.commits > 0 {
         let _ = writeln!(
             out,
             "\ncommits waiting for a standby: {}; run `kubectl domicile explain {name} -n {namespace}` for details",
-            seen.commits
+            lock_waits.commits
         );
     }
     out
@@ -215,24 +215,24 @@ pub fn render(store: &PrivacyDataStore, namespace: &str, whom: &Whom, seen: &Blo
 
 /// Returns the lock waits as JSON. In `blockedBy`, PID 0 is a prepared transaction.
 #[must_use]
-pub fn to_json(store: &str, seen: &Blocked) -> Value {
-    let waiting = seen.waiting.iter().map(|w| {
+pub fn to_json(store: &str, lock_waits: &LockWaits) -> Value {
+    let waiting = lock_waits.waiting.iter().map(|waiter| {
         json!({
-            "pid": w.process, "role": w.role, "database": w.database, "waitingFor": w.what, "since": w.since, "waitSeconds": w.seconds,
-            "blockedBy": w.behind,
+            "pid": waiter.process, "role": waiter.role, "database": waiter.database, "waitingFor": waiter.lock_target, "since": waiter.since, "waitSeconds": waiter.seconds,
+            "blockedBy": waiter.blocked_by,
         })
     });
-    let blockers = seen.root_blockers().into_iter().map(|h| {
+    let blockers = lock_waits.root_blockers().into_iter().map(|blocker| {
         json!({
-            "pid": h.process, "role": h.role, "database": h.database, "blockedSessions": seen.held_up_by(h.process), "state": h.state,
-            "waitingForStandby": h.commits, "transactionSeconds": h.seconds, "terminateSql": h.terminate_sql(),
+            "pid": blocker.process, "role": blocker.role, "database": blocker.database, "blockedSessions": lock_waits.count_blocked_by(blocker.process), "state": blocker.state,
+            "waitingForStandby": blocker.waiting_for_standby, "transactionSeconds": blocker.seconds, "terminateSql": blocker.terminate_sql(),
         })
     });
     let (waiting, blockers): (Vec<Value>, Vec<Value>) = (waiting.collect(), blockers.collect());
-    json!({ "store": store, "waiting": waiting, "blockers": blockers, "commitsWaitingForStandby": seen.commits })
+    json!({ "store": store, "waiting": waiting, "blockers": blockers, "commitsWaitingForStandby": lock_waits.commits })
 }
 
-fn waiting(seen: &Blocked) -> String {
+fn render_waiters(lock_waits: &LockWaits) -> String {
     let mut rows = vec![
         [
             "PID",
@@ -245,33 +245,33 @@ fn waiting(seen: &Blocked) -> String {
         ]
         .map(str::to_owned),
     ];
-    for w in &seen.waiting {
-        let behind: Vec<String> = w.behind.iter().map(|b| called(*b)).collect();
+    for waiter in &lock_waits.waiting {
+        let blockers: Vec<String> = waiter.blocked_by.iter().map(|b| format_pid(*b)).collect();
         rows.push([
-            w.process.to_string(),
-            w.role.clone(),
-            w.database.clone().unwrap_or_else(|| "-".to_owned()),
-            w.what.clone(),
-            w.since.clone(),
-            lasted(w.seconds),
-            behind.join(", "),
+            waiter.process.to_string(),
+            waiter.role.clone(),
+            waiter.database.clone().unwrap_or_else(|| "-".to_owned()),
+            waiter.lock_target.clone(),
+            waiter.since.clone(),
+            format_seconds(waiter.seconds),
+            blockers.join(", "),
         ]);
     }
-    columns(&rows)
+    format_table(&rows)
 }
 
-fn called(process: i32) -> String {
-    match process {
+fn format_pid(pid: i32) -> String {
+    match pid {
         0 => "a prepared transaction".to_owned(),
-        process => process.to_string(),
+        pid => pid.to_string(),
     }
 }
 
 /// Renders the root blockers, with advice on how to release each one's locks.
-fn in_the_way(namespace: &str, store: &str, whom: &Whom, seen: &Blocked) -> String {
-    let first = seen.root_blockers();
-    let prepared = seen.waiting.iter().any(|w| w.behind.contains(&0));
-    if first.is_empty() && !prepared {
+fn render_blockers(namespace: &str, store: &str, target: &InstanceArgs, lock_waits: &LockWaits) -> String {
+    let blockers = lock_waits.root_blockers();
+    let prepared = lock_waits.waiting.iter().any(|waiter| waiter.blocked_by.contains(&0));
+    if blockers.is_empty() && !prepared {
         return "\nThe blocking session has finished, or the sessions are in a deadlock, which PostgreSQL resolves within seconds. Run \
          the command again.\n"
             .to_owned();
@@ -287,53 +287,53 @@ fn in_the_way(namespace: &str, store: &str, whom: &Whom, seen: &Blocked) -> Stri
         ]
         .map(str::to_owned),
     ];
-    let mut todo = String::new();
-    let at = whom
+    let mut advice = String::new();
+    let instance_flag = target
         .instance
         .as_ref()
         .map_or_else(String::new, |i| format!(" --instance {i}"));
-    for h in &first {
+    for blocker in &blockers {
         rows.push([
-            h.process.to_string(),
-            h.role.clone(),
-            h.database.clone().unwrap_or_else(|| "-".to_owned()),
-            seen.held_up_by(h.process).to_string(),
-            if h.commits {
+            blocker.process.to_string(),
+            blocker.role.clone(),
+            blocker.database.clone().unwrap_or_else(|| "-".to_owned()),
+            lock_waits.count_blocked_by(blocker.process).to_string(),
+            if blocker.waiting_for_standby {
                 "waiting for a standby".to_owned()
             } else {
-                h.state.clone()
+                blocker.state.clone()
             },
-            h.seconds
-                .map_or_else(|| "-".to_owned(), |s| format!("open for {}", lasted(s))),
+            blocker.seconds
+                .map_or_else(|| "-".to_owned(), |s| format!("open for {}", format_seconds(s))),
         ]);
-        let process = h.process;
-        let end = |what: &str, sql: &str| {
+        let pid = blocker.process;
+        let terminate_hint = |effect: &str, sql: &str| {
             format!(
-                "To terminate session {process} ({what}):\n  kubectl domicile psql {store} -n {namespace}{at} --admin -- -c \"{sql}\"\n"
+                "To terminate session {pid} ({effect}):\n  kubectl domicile psql {store} -n {namespace}{instance_flag} --admin -- -c \"{sql}\"\n"
             )
         };
-        todo.push_str(&match h.terminate_sql() {
-            _ if h.commits => format!(
-                "Do not terminate session {process}: its commit is waiting for a standby, and may be lost unless a standby confirms it.\n"
+        advice.push_str(&match blocker.terminate_sql() {
+            _ if blocker.waiting_for_standby => format!(
+                "Do not terminate session {pid}: its commit is waiting for a standby, and may be lost unless a standby confirms it.\n"
             ),
-            Some(sql) if h.began.is_some() => end("this rolls back its transaction", &sql),
+            Some(sql) if blocker.began.is_some() => terminate_hint("this rolls back its transaction", &sql),
             // The session holds a session-level advisory lock.
-            Some(sql) => end("it is idle, but holds a session-level lock", &sql),
-            None => format!("Process {process} is a PostgreSQL background process; wait for it to finish.\n"),
+            Some(sql) => terminate_hint("it is idle, but holds a session-level lock", &sql),
+            None => format!("Process {pid} is a PostgreSQL background process; wait for it to finish.\n"),
         });
     }
     if prepared {
-        todo.push_str(
+        advice.push_str(
             "A prepared transaction holds its locks until you finish it. Find it in pg_prepared_xacts, then run COMMIT PREPARED or \
              ROLLBACK PREPARED.\n",
         );
     }
-    let table = if first.is_empty() {
+    let table = if blockers.is_empty() {
         String::new()
     } else {
-        format!("\n{}", columns(&rows))
+        format!("\n{}", format_table(&rows))
     };
-    format!("{table}\n{todo}")
+    format!("{table}\n{advice}")
 }
 
 #[cfg(test)]
@@ -348,31 +348,31 @@ mod tests {
         .unwrap()
     }
 
-    fn shown(seen: &Value) -> String {
-        let seen = serde_json::from_value(seen.clone()).unwrap();
-        render(&store(), "shelf", &Whom::default(), &seen)
+    fn render_fixture(lock_waits: &Value) -> String {
+        let lock_waits = serde_json::from_value(lock_waits.clone()).unwrap();
+        render(&store(), "shelf", &InstanceArgs::default(), &lock_waits)
     }
 
-    fn waits(process: i32, seconds: i64, behind: &[i32]) -> Value {
-        json!({"process": process, "role": "app", "database": "app", "what": "a row of public.loan",
-               "since": "2026-12-24T11:02:10Z", "seconds": seconds, "behind": behind})
+    fn waiting_session(pid: i32, seconds: i64, blocked_by: &[i32]) -> Value {
+        json!({"process": pid, "role": "app", "database": "app", "what": "a row of public.loan",
+               "since": "2026-12-24T11:02:10Z", "seconds": seconds, "behind": blocked_by})
     }
 
-    fn holds(process: i32, more: &Value) -> Value {
-        let mut all = json!({"process": process, "role": "app", "database": "app", "state": "idle in transaction",
+    fn blocking_session(pid: i32, overrides: &Value) -> Value {
+        let mut session = json!({"process": pid, "role": "app", "database": "app", "state": "idle in transaction",
                "began": "2026-12-24 11:00:01.123456+00", "seconds": 260, "commits": false,
                "client": true, "connected": "2026-12-24 10:00:00+00"});
-        all.as_object_mut()
+        session.as_object_mut()
             .unwrap()
-            .extend(more.as_object().unwrap().clone());
-        all
+            .extend(overrides.as_object().unwrap().clone());
+        session
     }
 
     #[test]
-    fn the_first_of_a_queue_is_to_be_ended_and_nobody_else() {
-        let text = shown(&json!({
-            "waiting": [waits(11, 130, &[10]), waits(12, 5, &[11])],
-            "holding": [holds(10, &json!({})), holds(11, &json!({"state": "active"}))],
+    fn suggests_terminating_only_the_root_blocker() {
+        let text = render_fixture(&json!({
+            "waiting": [waiting_session(11, 130, &[10]), waiting_session(12, 5, &[11])],
+            "holding": [blocking_session(10, &json!({})), blocking_session(11, &json!({"state": "active"}))],
             "commits": 0,
         }));
         assert_eq!(
@@ -390,10 +390,10 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_told_to_end_a_commit_or_postgresql_itself() {
-        let text = shown(&json!({
-            "waiting": [waits(11, 130, &[0, 9, 10])],
-            "holding": [holds(10, &json!({"commits": true})), holds(9, &json!({"client": false}))],
+    fn never_suggests_terminating_commits_or_background_processes() {
+        let text = render_fixture(&json!({
+            "waiting": [waiting_session(11, 130, &[0, 9, 10])],
+            "holding": [blocking_session(10, &json!({"commits": true})), blocking_session(9, &json!({"client": false}))],
             "commits": 1,
         }));
         assert!(!text.contains("pg_terminate_backend"), "{text}");
@@ -408,10 +408,10 @@ mod tests {
 
     /// For example, a migration tool that was left running.
     #[test]
-    fn a_session_that_holds_a_lock_and_does_nothing_can_be_ended() {
-        let text = shown(&json!({
-            "waiting": [waits(11, 130, &[10])],
-            "holding": [holds(10, &json!({"state": "idle", "began": null, "seconds": null}))],
+    fn suggests_terminating_idle_session_that_holds_a_lock() {
+        let text = render_fixture(&json!({
+            "waiting": [waiting_session(11, 130, &[10])],
+            "holding": [blocking_session(10, &json!({"state": "idle", "began": null, "seconds": null}))],
             "commits": 0,
         }));
         assert!(
@@ -421,24 +421,24 @@ mod tests {
     }
 
     #[test]
-    fn where_nobody_waits_that_is_said() {
-        let text = shown(&json!({"waiting": [], "holding": [], "commits": 0}));
+    fn reports_no_waits_and_deadlocks() {
+        let text = render_fixture(&json!({"waiting": [], "holding": [], "commits": 0}));
         assert_eq!(text, "no session is waiting for a lock in store books\n");
-        let circle = json!({"waiting": [waits(1, 0, &[2]), waits(2, 0, &[1])],
-            "holding": [holds(1, &json!({})), holds(2, &json!({}))], "commits": 0});
-        assert!(shown(&circle).contains("Run the command again"));
+        let deadlock = json!({"waiting": [waiting_session(1, 0, &[2]), waiting_session(2, 0, &[1])],
+            "holding": [blocking_session(1, &json!({})), blocking_session(2, &json!({}))], "commits": 0});
+        assert!(render_fixture(&deadlock).contains("Run the command again"));
     }
 
     #[test]
-    fn json_offers_to_terminate_only_client_sessions_at_the_head_of_a_queue() {
-        let seen = json!({
-            "waiting": [waits(11, 130, &[8, 9, 10]), waits(12, 5, &[11])],
+    fn json_has_terminate_sql_only_for_root_client_sessions() {
+        let lock_waits = json!({
+            "waiting": [waiting_session(11, 130, &[8, 9, 10]), waiting_session(12, 5, &[11])],
             "holding": [
-                holds(10, &json!({})), holds(11, &json!({})), holds(9, &json!({"client": false})), holds(8, &json!({"commits": true})),
+                blocking_session(10, &json!({})), blocking_session(11, &json!({})), blocking_session(9, &json!({"client": false})), blocking_session(8, &json!({"commits": true})),
             ],
             "commits": 1,
         });
-        let document = to_json("books", &serde_json::from_value(seen).unwrap());
+        let document = to_json("books", &serde_json::from_value(lock_waits).unwrap());
         assert_eq!(
             document["waiting"][1],
             json!({"pid": 12, "role": "app", "database": "app", "waitingFor": "a row of public.loan", "since": "2026-12-24T11:02:10Z",

@@ -8,22 +8,22 @@ use domicile_api::crds;
 
 /// Writes [`crds::files`] to `dir`, creating it if necessary, and removes the files of CRDs that no
 /// longer exist.
-pub fn write_dir(folder: &Path) -> anyhow::Result<()> {
+pub fn write_dir(dir: &Path) -> anyhow::Result<()> {
     let files = crds::files()?;
-    fs::create_dir_all(folder).with_context(|| format!("failed to create {}", folder.display()))?;
+    fs::create_dir_all(dir).with_context(|| format!("failed to create {}", dir.display()))?;
     for entry in
-        fs::read_dir(folder).with_context(|| format!("failed to read {}", folder.display()))?
+        fs::read_dir(dir).with_context(|| format!("failed to read {}", dir.display()))?
     {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
         let generated =
             name.starts_with(&format!("{}_", domicile_api::GROUP)) && name.ends_with(".yaml");
-        if generated && files.iter().all(|(kept, _)| *kept != name) {
+        if generated && files.iter().all(|(current, _)| *current != name) {
             fs::remove_file(entry.path()).with_context(|| format!("failed to remove {name}"))?;
         }
     }
     for (name, yaml) in files {
-        let path = folder.join(name);
+        let path = dir.join(name);
         fs::write(&path, yaml).with_context(|| format!("failed to write {}", path.display()))?;
     }
     Ok(())

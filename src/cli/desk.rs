@@ -23,16 +23,16 @@ use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use super::gateway_session::{TOKEN_SECONDS, Way, authority, token};
+use super::gateway_session::{TOKEN_TTL_SECONDS, ServiceConnection, read_ca_certificate, create_token};
 use super::{ClusterArgs, requests};
 use domicile_api::names::rights::{self, FRONT_DESK};
 
 /// Maximum size of a request body. The largest body is a form that carries a spreadsheet.
-const BODY: usize = 96 << 20;
+const MAX_BODY_BYTES: usize = 96 << 20;
 /// Age at which the ServiceAccount token is replaced.
-const RENEWED: Duration = Duration::from_secs(TOKEN_SECONDS.unsigned_abs() / 2);
+const TOKEN_REFRESH_AGE: Duration = Duration::from_secs(TOKEN_TTL_SECONDS.unsigned_abs() / 2);
 /// Request headers that are forwarded to the desk. Cookies and credentials are deliberately absent.
-const HANDED_ON: [HeaderName; 8] = [
+const FORWARDED_HEADERS: [HeaderName; 8] = [
     header::ACCEPT,
     header::ACCEPT_LANGUAGE,
     header::CONTENT_TYPE,
@@ -43,7 +43,7 @@ const HANDED_ON: [HeaderName; 8] = [
     HeaderName::from_static("sec-fetch-site"),
 ];
 /// Response headers that apply to a single connection and are not forwarded.
-const OF_CONNECTIONS: [HeaderName; 3] = [
+const HOP_BY_HOP_HEADERS: [HeaderName; 3] = [
     header::CONNECTION,
     header::CONTENT_LENGTH,
     header::TRANSFER_ENCODING,
@@ -51,7 +51,7 @@ const OF_CONNECTIONS: [HeaderName; 3] = [
 
 /// How a desk is opened.
 #[derive(Clone, Debug, clap::Args)]
-pub struct OpenDesk {
+pub struct DeskArgs {
     /// ServiceAccount to authenticate to the desk as. It must be bound to the role domicile-desk or domicile-requests.
     #[arg(long = "as-account", value_name = "NAME", default_value = FRONT_DESK)]
     pub account: String,
@@ -61,23 +61,23 @@ pub struct OpenDesk {
 }
 
 /// Forwards HTTP requests to a desk through a port-forward.
-struct Desk {
+struct DeskProxy {
     client: Client,
     namespace: String,
     service: String,
     account: String,
-    authority: String,
+    ca_pem: String,
     cluster: ClusterArgs,
     /// Breaks when its pod terminates, and is then reopened.
-    way: Mutex<Option<Arc<Way>>>,
+    connection: Mutex<Option<Arc<ServiceConnection>>>,
     token: Mutex<Option<(String, Instant)>>,
 }
 
 /// Access control for the local listener.
 #[derive(Clone)]
-struct Guard {
+struct AccessGuard {
     port: u16,
-    word: Arc<str>,
+    secret: Arc<str>,
 }
 
 /// Starts the proxy, passes its link to `print`, and serves requests until `stop` is canceled.
@@ -85,77 +85,77 @@ pub async fn run(
     client: Client,
     namespace: &str,
     workflow: &str,
-    args: OpenDesk,
+    args: DeskArgs,
     cluster: &ClusterArgs,
     stop: CancellationToken,
-    say: impl FnOnce(&str) -> anyhow::Result<()>,
+    print: impl FnOnce(&str) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let found = requests::get(&client, namespace, workflow).await?;
+    let workflow_object = requests::get_workflow(&client, namespace, workflow).await?;
     ensure!(
-        found.spec.desk.is_some(),
+        workflow_object.spec.desk.is_some(),
         "the desk is not enabled for workflow {workflow}; set `spec.desk: {{}}` and wait until the workflow is Ready"
     );
-    let desk = Desk {
-        authority: authority(&client, namespace, workflow).await?,
+    let proxy = DeskProxy {
+        ca_pem: read_ca_certificate(&client, namespace, workflow).await?,
         client,
         namespace: namespace.to_owned(),
         service: rights::desk_service(workflow),
         account: args.account,
         cluster: cluster.clone(),
-        way: Mutex::default(),
+        connection: Mutex::default(),
         token: Mutex::default(),
     };
     // Connect now, so that errors appear in the terminal and not in the browser.
-    desk.token().await?;
-    desk.way(None).await?;
+    proxy.cached_token().await?;
+    proxy.connect(None).await?;
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port)).await;
     let listener = listener.with_context(|| format!("failed to listen on port {}", args.port))?;
-    let guard = Guard {
+    let guard = AccessGuard {
         port: listener.local_addr()?.port(),
-        word: Uuid::new_v4().simple().to_string().into(),
+        secret: Uuid::new_v4().simple().to_string().into(),
     };
-    say(&format!(
+    print(&format!(
         "Serving the desk of workflow {workflow} as ServiceAccount {}. Press Ctrl+C to stop. Open this link:\n  \
          http://127.0.0.1:{}/open/{}\n",
-        desk.account, guard.port, guard.word
+        proxy.account, guard.port, guard.secret
     ))?;
     let app = Router::new()
-        .fallback(answer)
-        .with_state((guard, Arc::new(desk)));
-    let serving = axum::serve(listener, app);
+        .fallback(handle_request)
+        .with_state((guard, Arc::new(proxy)));
+    let server = axum::serve(listener, app);
     tokio::select! {
         () = stop.cancelled() => Ok(()),
-        ended = async { serving.await } => ended.context("the local proxy for the desk failed"),
+        result = async { server.await } => result.context("the local proxy for the desk failed"),
     }
 }
 
-async fn answer(State((guard, desk)): State<(Guard, Arc<Desk>)>, request: Request) -> Response {
-    match guard.look(request.uri().path(), request.headers()) {
-        Ok(()) => desk.ask(request).await,
-        Err(instead) => *instead,
+async fn handle_request(State((guard, proxy)): State<(AccessGuard, Arc<DeskProxy>)>, request: Request) -> Response {
+    match guard.authorize(request.uri().path(), request.headers()) {
+        Ok(()) => proxy.handle(request).await,
+        Err(response) => *response,
     }
 }
 
-impl Guard {
+impl AccessGuard {
     /// Checks the `Host` header and the session cookie. The error is the response to send instead
     /// of forwarding: a rejection, or the redirect that sets the cookie.
-    fn look(&self, path: &str, headers: &HeaderMap) -> Result<(), Box<Response>> {
-        let text = |name| {
+    fn authorize(&self, path: &str, headers: &HeaderMap) -> Result<(), Box<Response>> {
+        let header_value = |name| {
             headers
                 .get(name)
                 .and_then(|v: &HeaderValue| v.to_str().ok())
         };
-        let refuse = |status, why: &'static str| Err(Box::new((status, why).into_response()));
-        let own = ["127.0.0.1", "localhost"].map(|host| format!("{host}:{}", self.port));
-        if !text(header::HOST).is_some_and(|host| own.iter().any(|own| own == host)) {
-            return refuse(
+        let reject = |status, message: &'static str| Err(Box::new((status, message).into_response()));
+        let allowed_hosts = ["127.0.0.1", "localhost"].map(|host| format!("{host}:{}", self.port));
+        if !header_value(header::HOST).is_some_and(|host| allowed_hosts.iter().any(|allowed_hosts| allowed_hosts == host)) {
+            return reject(
                 StatusCode::MISDIRECTED_REQUEST,
                 "Invalid Host header. Open the desk at 127.0.0.1 or localhost.\n",
             );
         }
         // Browsers share cookies between all ports of a host, so the name includes the port.
-        let cookie = format!("domicile-desk-{}={}", self.port, self.word);
-        if path.strip_prefix("/open/") == Some(&self.word) {
+        let cookie = format!("domicile-desk-{}={}", self.port, self.secret);
+        if path.strip_prefix("/open/") == Some(&self.secret) {
             let cookie = format!("{cookie}; Path=/; HttpOnly; SameSite=Strict");
             let headers = [
                 (header::LOCATION, "/".to_owned()),
@@ -163,56 +163,56 @@ impl Guard {
             ];
             return Err(Box::new((StatusCode::SEE_OTHER, headers).into_response()));
         }
-        let cookies = text(header::COOKIE).unwrap_or_default();
-        if cookies.split(';').any(|one| one.trim() == cookie) {
+        let cookies = header_value(header::COOKIE).unwrap_or_default();
+        if cookies.split(';').any(|candidate| candidate.trim() == cookie) {
             return Ok(());
         }
-        refuse(
+        reject(
             StatusCode::FORBIDDEN,
             "To sign in, open the link that `kubectl domicile desk` printed.\n",
         )
     }
 }
 
-impl Desk {
-    async fn ask(&self, request: Request) -> Response {
-        match self.hand_on(request).await {
+impl DeskProxy {
+    async fn handle(&self, request: Request) -> Response {
+        match self.forward(request).await {
             Ok(response) => response,
             Err(e) => {
-                let why =
+                let message =
                     format!("Failed to reach the desk: {e:#}. Reload the page to try again.\n");
-                (StatusCode::BAD_GATEWAY, why).into_response()
+                (StatusCode::BAD_GATEWAY, message).into_response()
             }
         }
     }
 
-    async fn hand_on(&self, request: Request) -> anyhow::Result<Response> {
+    async fn forward(&self, request: Request) -> anyhow::Result<Response> {
         let (parts, body) = request.into_parts();
-        let body = to_bytes(body, BODY)
+        let body = to_bytes(body, MAX_BODY_BYTES)
             .await
             .context("the request body is too large")?;
         let mut headers = parts.headers;
-        let headers: HeaderMap = HANDED_ON
+        let headers: HeaderMap = FORWARDED_HEADERS
             .into_iter()
             .filter_map(|name| Some((name.clone(), headers.remove(name)?)))
             .collect();
         let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
-        let mut way = self.way(None).await?;
-        let mut first = true;
+        let mut connection = self.connect(None).await?;
+        let mut first_attempt = true;
         loop {
-            let asked = way
+            let upstream_request = connection
                 .client
-                .request(parts.method.clone(), format!("{}{path}", way.place))
+                .request(parts.method.clone(), format!("{}{path}", connection.base_url))
                 .headers(headers.clone())
-                .bearer_auth(self.token().await?)
+                .bearer_auth(self.cached_token().await?)
                 .body(body.clone());
-            match asked.send().await {
-                Ok(answer) => return Ok(handed_back(answer)),
+            match upstream_request.send().await {
+                Ok(response) => return Ok(relay_response(response)),
                 // The pod may have terminated. Retry once, but only if the request is a GET or was
                 // never sent, so that no action runs twice.
-                Err(e) if first && (e.is_connect() || parts.method == Method::GET) => {
-                    way = self.way(Some(&way)).await?;
-                    first = false;
+                Err(e) if first_attempt && (e.is_connect() || parts.method == Method::GET) => {
+                    connection = self.connect(Some(&connection)).await?;
+                    first_attempt = false;
                 }
                 Err(e) => return Err(e.without_url().into()),
             }
@@ -221,49 +221,49 @@ impl Desk {
 
     /// Returns the cached connection. Opens a new one if there is none, or if the cached one is
     /// `broken`.
-    async fn way(&self, broken: Option<&Arc<Way>>) -> anyhow::Result<Arc<Way>> {
-        let mut present = self.way.lock().await;
-        if let Some(way) = &*present
-            && broken.is_none_or(|broken| !Arc::ptr_eq(way, broken))
+    async fn connect(&self, broken: Option<&Arc<ServiceConnection>>) -> anyhow::Result<Arc<ServiceConnection>> {
+        let mut cached = self.connection.lock().await;
+        if let Some(connection) = &*cached
+            && broken.is_none_or(|broken| !Arc::ptr_eq(connection, broken))
         {
-            return Ok(way.clone());
+            return Ok(connection.clone());
         }
-        let opened = Way::open(
+        let opened = ServiceConnection::open(
             &self.namespace,
             &self.service,
-            &self.authority,
+            &self.ca_pem,
             &self.cluster,
         );
         let opened = Arc::new(opened.await?);
-        *present = Some(opened.clone());
+        *cached = Some(opened.clone());
         Ok(opened)
     }
 
-    async fn token(&self) -> anyhow::Result<String> {
-        let mut present = self.token.lock().await;
-        if let Some((token, made)) = &*present
-            && made.elapsed() < RENEWED
+    async fn cached_token(&self) -> anyhow::Result<String> {
+        let mut cached = self.token.lock().await;
+        if let Some((token, new_token)) = &*cached
+            && new_token.elapsed() < TOKEN_REFRESH_AGE
         {
             return Ok(token.clone());
         }
-        let made = token(&self.client, &self.namespace, &self.account).await?;
-        *present = Some((made.clone(), Instant::now()));
-        Ok(made)
+        let new_token = create_token(&self.client, &self.namespace, &self.account).await?;
+        *cached = Some((new_token.clone(), Instant::now()));
+        Ok(new_token)
     }
 }
 
 /// Streams the desk's response to the browser.
-fn handed_back(mut answer: reqwest::Response) -> Response {
-    let mut headers = std::mem::take(answer.headers_mut());
-    for name in OF_CONNECTIONS {
+fn relay_response(mut response: reqwest::Response) -> Response {
+    let mut headers = std::mem::take(response.headers_mut());
+    for name in HOP_BY_HOP_HEADERS {
         headers.remove(name);
     }
-    let status = answer.status();
-    let pieces = stream::try_unfold(answer, async |mut answer| {
-        let piece = answer.chunk().await?;
-        Ok::<_, reqwest::Error>(piece.map(|piece| (piece, answer)))
+    let status = response.status();
+    let chunks = stream::try_unfold(response, async |mut response| {
+        let chunk = response.chunk().await?;
+        Ok::<_, reqwest::Error>(chunk.map(|chunk| (chunk, response)))
     });
-    (status, headers, Body::from_stream(pieces)).into_response()
+    (status, headers, Body::from_stream(chunks)).into_response()
 }
 
 #[cfg(test)]
@@ -271,33 +271,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_has_the_word_comes_in_at_this_address_alone() {
-        let guard = Guard {
+    fn guard_requires_local_host_and_secret() {
+        let guard = AccessGuard {
             port: 4000,
-            word: "word".into(),
+            secret: "word".into(),
         };
-        let look = |path: &str, host: &'static str, cookie: &'static str| {
+        let authorize = |path: &str, host: &'static str, cookie: &'static str| {
             let headers = [(header::HOST, host), (header::COOKIE, cookie)];
             let headers = headers.map(|(name, value)| (name, HeaderValue::from_static(value)));
-            let seen = guard.look(path, &headers.into_iter().collect());
-            seen.map_err(|response| response.status().as_u16())
+            let result = guard.authorize(path, &headers.into_iter().collect());
+            result.map_err(|response| response.status().as_u16())
         };
-        let (here, known) = ("127.0.0.1:4000", "a=b; domicile-desk-4000=word");
-        assert_eq!(look("/", here, known), Ok(()));
-        assert_eq!(look("/", "localhost:4000", known), Ok(()));
-        for other in ["evil.example:4000", "127.0.0.1:4001", "127.0.0.1", ""] {
-            assert_eq!(look("/", other, known), Err(421), "{other}");
-            assert_eq!(look("/open/word", other, ""), Err(421), "{other}");
+        let (local_host, valid_cookie) = ("127.0.0.1:4000", "a=b; domicile-desk-4000=word");
+        assert_eq!(authorize("/", local_host, valid_cookie), Ok(()));
+        assert_eq!(authorize("/", "localhost:4000", valid_cookie), Ok(()));
+        for invalid_host in ["evil.example:4000", "127.0.0.1:4001", "127.0.0.1", ""] {
+            assert_eq!(authorize("/", invalid_host, valid_cookie), Err(421), "{invalid_host}");
+            assert_eq!(authorize("/open/word", invalid_host, ""), Err(421), "{invalid_host}");
         }
-        assert_eq!(look("/open/word", here, ""), Err(303));
-        for stranger in [
+        assert_eq!(authorize("/open/word", local_host, ""), Err(303));
+        for invalid_cookie in [
             "",
             "domicile-desk-4000=wor",
             "domicile-desk-4001=word",
             "word",
         ] {
-            assert_eq!(look("/", here, stranger), Err(403), "{stranger}");
+            assert_eq!(authorize("/", local_host, invalid_cookie), Err(403), "{invalid_cookie}");
         }
-        assert_eq!(look("/open/other", here, ""), Err(403));
+        assert_eq!(authorize("/open/other", local_host, ""), Err(403));
     }
 }

@@ -25,14 +25,14 @@ use domicile_operator::common::envelopes::StoredEnvelopes;
 use domicile_rules::drill::reports::{self, VerifiedReport, ReportFile};
 use domicile_rules::residency::attestation::chain::TrustAnchors;
 use domicile_rules::residency::attestation::seal::{Envelope, PublicKey};
-use story::Story;
+use story::ReportModel;
 
-pub(super) use check::{is_of_drills, verify, verify_json};
+pub(super) use check::{is_drill_report, verify, verify_json};
 
 /// Options of `drill-report`.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[group(id = "drill-report-options")]
-pub struct DrillReport {
+pub struct DrillReportArgs {
     /// Number of the report. Defaults to the latest report, or to all retained reports for JSON output.
     #[arg(long, value_name = "N")]
     pub number: Option<u64>,
@@ -44,11 +44,11 @@ pub struct DrillReport {
 
 /// The output format selected by `--out`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Form {
+enum ReportFormat {
     /// A self-contained HTML file.
-    Page,
+    HtmlFile,
     /// A JSON file with the signed records.
-    Records,
+    SignedFile,
     /// The text report on standard output.
     Text,
     /// The decoded records on standard output.
@@ -60,34 +60,34 @@ pub async fn run(
     client: Client,
     namespace: &str,
     drill: &str,
-    args: DrillReport,
+    args: DrillReportArgs,
 ) -> anyhow::Result<String> {
     let out = args
         .out
         .as_deref()
-        .map(|out| Ok::<_, anyhow::Error>((out, form(out)?)));
+        .map(|out| Ok::<_, anyhow::Error>((out, parse_output_format(out)?)));
     let out = out.transpose()?;
     let name = names::drills::reports(drill);
-    let maps: Api<ConfigMap> = Api::namespaced(client, namespace);
-    let Some(found) = errors::find(&maps, &name).await? else {
+    let config_maps: Api<ConfigMap> = Api::namespaced(client, namespace);
+    let Some(config_map) = errors::get_optional(&config_maps, &name).await? else {
         bail!(
             "ConfigMap {name} not found in namespace {namespace}: no FailoverDrill named {drill} has completed a run there. \
              List the drills with `kubectl get failoverdrills -A`"
         );
     };
-    let kept = StoredEnvelopes::from_config_map(&found)
+    let stored = StoredEnvelopes::from_config_map(&config_map)
         .parse()
         .with_context(|| format!("failed to parse the drill reports in ConfigMap {name}"))?;
-    answer(&name, &kept.envelopes, &kept.keys, args.number, out)
+    render_or_export(&name, &stored.envelopes, &stored.keys, args.number, out)
 }
 
-fn form(out: &Path) -> anyhow::Result<Form> {
+fn parse_output_format(out: &Path) -> anyhow::Result<ReportFormat> {
     let extension = out.extension().and_then(|e| e.to_str());
     match extension.map(str::to_ascii_lowercase).as_deref() {
-        Some("html" | "htm") => Ok(Form::Page),
-        Some("json") => Ok(Form::Records),
-        _ if out.as_os_str() == "text" => Ok(Form::Text),
-        _ if out.as_os_str() == "json" => Ok(Form::Json),
+        Some("html" | "htm") => Ok(ReportFormat::HtmlFile),
+        Some("json") => Ok(ReportFormat::SignedFile),
+        _ if out.as_os_str() == "text" => Ok(ReportFormat::Text),
+        _ if out.as_os_str() == "json" => Ok(ReportFormat::Json),
         _ => bail!(
             "invalid --out {}: use `text`, `json`, or a file name that ends in .html (HTML report) or .json (signed records)",
             out.display()
@@ -97,24 +97,24 @@ fn form(out: &Path) -> anyhow::Result<Form> {
 
 /// Renders or exports the report with this `number`, or by default the latest. JSON output defaults
 /// to all reports.
-fn answer(
-    map: &str,
+fn render_or_export(
+    config_map_name: &str,
     envelopes: &[Envelope],
     keys: &BTreeMap<String, PublicKey>,
     number: Option<u64>,
-    out: Option<(&Path, Form)>,
+    out: Option<(&Path, ReportFormat)>,
 ) -> anyhow::Result<String> {
-    let all = ReportFile::new(envelopes.to_vec(), keys);
+    let all_reports = ReportFile::new(envelopes.to_vec(), keys);
     // Trust the keys in the ConfigMap, although anyone with write access could have replaced them.
     // Only `verify --key` establishes who signed the reports.
-    let known = TrustAnchors {
+    let anchors = TrustAnchors {
         keys: keys.keys().cloned().collect(),
         ..TrustAnchors::default()
     };
-    let checked = reports::verify_reports(&all, &known);
-    if let (Some((path, Form::Records)), None) = (out, number) {
-        write(path, &(serde_json::to_string_pretty(&all)? + "\n"))?;
-        let checked = checked.with_context(|| {
+    let verified = reports::verify_reports(&all_reports, &anchors);
+    if let (Some((path, ReportFormat::SignedFile)), None) = (out, number) {
+        write_file(path, &(serde_json::to_string_pretty(&all_reports)? + "\n"))?;
+        let verified = verified.with_context(|| {
             format!(
                 "wrote {}, but its reports failed verification",
                 path.display()
@@ -122,34 +122,34 @@ fn answer(
         })?;
         return Ok(format!(
             "Wrote {} signed reports to {}\n",
-            checked.len(),
+            verified.len(),
             path.display()
         ));
     }
-    let checked = checked.with_context(|| {
-        format!("the reports in ConfigMap {map} failed verification (save them unchanged as evidence with `--out FILE.json`)")
+    let verified = verified.with_context(|| {
+        format!("the reports in ConfigMap {config_map_name} failed verification (save them unchanged as evidence with `--out FILE.json`)")
     })?;
-    let last = match number {
-        None => checked.len(),
-        Some(number) => position(&checked, number)? + 1,
+    let end = match number {
+        None => verified.len(),
+        Some(number) => find_report_index(&verified, number)? + 1,
     };
-    let upto = checked.get(..last).unwrap_or_default();
-    let told = story::told(upto);
-    let from = upto.len() - told.len();
-    let slice = |from: usize| envelopes.get(from..last).unwrap_or_default().to_vec();
+    let up_to_selected = verified.get(..end).unwrap_or_default();
+    let window = story::comparison_window(up_to_selected);
+    let start = up_to_selected.len() - window.len();
+    let slice = |start: usize| envelopes.get(start..end).unwrap_or_default().to_vec();
     match out {
-        Some((path, Form::Page)) => {
-            let file = ReportFile::new(slice(from), keys);
-            write(path, &page::page(&file, told, page::MAKER)?)?;
+        Some((path, ReportFormat::HtmlFile)) => {
+            let file = ReportFile::new(slice(start), keys);
+            write_file(path, &page::render(&file, window, page::CURRENT_GENERATOR)?)?;
             Ok(format!("Wrote the HTML report to {}\n", path.display()))
         }
-        Some((path, Form::Records)) => {
-            let file = ReportFile::new(slice(last - 1), keys);
-            write(path, &(serde_json::to_string_pretty(&file)? + "\n"))?;
+        Some((path, ReportFormat::SignedFile)) => {
+            let file = ReportFile::new(slice(end - 1), keys);
+            write_file(path, &(serde_json::to_string_pretty(&file)? + "\n"))?;
             Ok(format!("Wrote 1 signed report to {}\n", path.display()))
         }
-        Some((_, Form::Json)) => {
-            let selected = checked
+        Some((_, ReportFormat::Json)) => {
+            let selected = verified
                 .iter()
                 .filter(|c| number.is_none_or(|n| n == c.record.number));
             let reports =
@@ -157,28 +157,28 @@ fn answer(
             let document = json!({ "reports": reports.collect::<Vec<_>>() });
             Ok(serde_json::to_string_pretty(&document)? + "\n")
         }
-        None | Some((_, Form::Text)) => {
-            let story = Story::of(told, &wording::CURRENT).context("no drill report found")?;
-            let mut shown = text::text(&story);
-            if number.is_none() && checked.len() > 1 {
-                shown.push('\n');
-                shown.push_str(&text::kept(&checked));
+        None | Some((_, ReportFormat::Text)) => {
+            let model = ReportModel::from_reports(window, &wording::CURRENT).context("no drill report found")?;
+            let mut output = text::render(&model);
+            if number.is_none() && verified.len() > 1 {
+                output.push('\n');
+                output.push_str(&text::render_history(&verified));
             }
-            Ok(shown)
+            Ok(output)
         }
     }
 }
 
-fn position(checked: &[VerifiedReport], number: u64) -> anyhow::Result<usize> {
-    let found = checked.iter().position(|c| c.record.number == number);
-    found.with_context(|| {
-        let ends = checked.first().zip(checked.last());
-        let (first, last) = ends.map_or((0, 0), |(f, l)| (f.record.number, l.record.number));
+fn find_report_index(verified: &[VerifiedReport], number: u64) -> anyhow::Result<usize> {
+    let index = verified.iter().position(|c| c.record.number == number);
+    index.with_context(|| {
+        let bounds = verified.first().zip(verified.last());
+        let (first, last) = bounds.map_or((0, 0), |(f, l)| (f.record.number, l.record.number));
         format!("report {number} not found: the retained reports are {first} to {last}")
     })
 }
 
-fn write(path: &Path, text: &str) -> anyhow::Result<()> {
+fn write_file(path: &Path, text: &str) -> anyhow::Result<()> {
     std::fs::write(path, text).with_context(|| format!("failed to write {}", path.display()))
 }
 

@@ -13,7 +13,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{Client, ResourceExt};
 
 use super::output::OutputFormat;
-use super::status::{columns, get, serves};
+use super::status::{format_table, get_store, has_serving_primary};
 use domicile_api::privacy_data_store::{Durability, InstanceStatus, PrivacyDataStoreStatus};
 use domicile_api::{PrivacyDataStore, conditions, labels};
 use domicile_failover::Configuration;
@@ -27,7 +27,7 @@ pub async fn run(
     name: &str,
     format: OutputFormat,
 ) -> anyhow::Result<String> {
-    let store = get(&client, namespace, name).await?;
+    let store = get_store(&client, namespace, name).await?;
     Ok(format.render(|| render(&store), || json::explanation(&store)))
 }
 
@@ -43,19 +43,19 @@ pub fn render(store: &PrivacyDataStore) -> String {
         store.namespace().unwrap_or_default(),
         store.name_any()
     );
-    for line in why(store, &status) {
+    for line in status_lines(store, &status) {
         let _ = writeln!(out, "  {line}");
     }
     out.push('\n');
-    let Some(agreed) = quorum_configuration(store) else {
+    let Some(config) = quorum_configuration(store) else {
         out.push_str("  The instances have not formed a quorum yet, so the store has no voters.\n");
         return out;
     };
-    for (label, text) in rules(store, &status, &agreed) {
+    for (label, text) in quorum_lines(store, &status, &config) {
         let _ = writeln!(out, "  {label:<11} {text}");
     }
     out.push('\n');
-    out.push_str(&futures(store, &status, &agreed));
+    out.push_str(&render_scenarios(store, &status, &config));
     out
 }
 
@@ -70,15 +70,15 @@ const REQUEST_ANNOTATIONS: [&str; 4] = [
 /// Returns whether a condition is `Ready`, or reports a problem or a CA rotation.
 fn is_notable(condition: &Condition) -> bool {
     // `Reconciling` and `Stalled` repeat what `Ready` reports.
-    let doubled = [conditions::RECONCILING, conditions::STALLED];
-    let good = condition.status == "True"
+    let redundant = [conditions::RECONCILING, conditions::STALLED];
+    let healthy = condition.status == "True"
         && condition.type_ != conditions::READY
         && condition.reason != conditions::reasons::ROTATING;
-    !good && !doubled.contains(&condition.type_.as_str())
+    !healthy && !redundant.contains(&condition.type_.as_str())
 }
 
 /// Returns lines for the notable conditions, pending request annotations and instance messages.
-fn why(store: &PrivacyDataStore, status: &PrivacyDataStoreStatus) -> Vec<String> {
+fn status_lines(store: &PrivacyDataStore, status: &PrivacyDataStoreStatus) -> Vec<String> {
     let mut lines = Vec::new();
     for condition in status.conditions.iter().filter(|c| is_notable(c)) {
         lines.push(format!(
@@ -95,18 +95,18 @@ fn why(store: &PrivacyDataStore, status: &PrivacyDataStoreStatus) -> Vec<String>
         }
     }
     // The conditions already include the messages of instances that are not ready.
-    for entry in status.instances.iter().filter(|i| i.ready == Some(true)) {
-        if let Some(message) = entry.message.as_deref().filter(|m| !m.is_empty()) {
-            lines.push(format!("{}: {message}", entry.name));
+    for instance in status.instances.iter().filter(|i| i.ready == Some(true)) {
+        if let Some(message) = instance.message.as_deref().filter(|m| !m.is_empty()) {
+            lines.push(format!("{}: {message}", instance.name));
         }
     }
-    for entry in status.instances.iter().filter(|i| i.leaving == Some(true)) {
-        lines.push(format!("{} is being removed from the store", entry.name));
+    for instance in status.instances.iter().filter(|i| i.leaving == Some(true)) {
+        lines.push(format!("{} is being removed from the store", instance.name));
     }
     lines
 }
 
-fn names<'a>(voters: impl IntoIterator<Item = &'a Voter>) -> String {
+fn format_voters<'a>(voters: impl IntoIterator<Item = &'a Voter>) -> String {
     let names: Vec<&str> = voters.into_iter().map(|v| instance_name(v)).collect();
     if names.is_empty() {
         "none".to_owned()
@@ -116,86 +116,86 @@ fn names<'a>(voters: impl IntoIterator<Item = &'a Voter>) -> String {
 }
 
 /// Returns labeled lines for the primary, the voters, the commit quorum and the last failover.
-fn rules(
+fn quorum_lines(
     store: &PrivacyDataStore,
     status: &PrivacyDataStoreStatus,
-    agreed: &Configuration<Voter>,
+    config: &Configuration<Voter>,
 ) -> Vec<(&'static str, String)> {
-    let mut all = Vec::new();
+    let mut lines = Vec::new();
     if let Some(leader) = primary::current(store) {
-        let place = status
+        let location = status
             .instances
             .iter()
             .find(|i| i.name == leader.name)
-            .map(place)
+            .map(format_location)
             .unwrap_or_default();
-        all.push((
+        lines.push((
             "primary",
-            format!("{} (term {}){place}", leader.name, leader.term),
+            format!("{} (term {}){location}", leader.name, leader.term),
         ));
     }
-    let total = agreed.voters.len();
-    let witness = agreed
+    let total = config.voters.len();
+    let witness = config
         .witness
         .as_ref()
         .map_or("", |_| " (including one witness)");
-    all.push((
+    lines.push((
         "voters",
         format!(
             "{}{witness}; a majority is {} of {total}",
-            names(&agreed.voters),
+            format_voters(&config.voters),
             total / 2 + 1
         ),
     ));
-    all.push(("commits", commits(store, agreed)));
-    all.push((
+    lines.push(("commits", describe_commit_quorum(store, config)));
+    lines.push((
         "eligible",
         format!(
             "{} (permitted as primary by the residency policy)",
-            names(&agreed.may_be_primary)
+            format_voters(&config.may_be_primary)
         ),
     ));
-    let outside = non_voters(status, agreed);
-    if !outside.is_empty() {
-        all.push((
+    let non_voting = non_voters(status, config);
+    if !non_voting.is_empty() {
+        lines.push((
             "non-voting",
-            format!("{} (still joining, or being removed)", outside.join(", ")),
+            format!("{} (still joining, or being removed)", non_voting.join(", ")),
         ));
     }
-    if let Some(last) = &status.last_failover {
-        let at = last.promoted_at.as_ref().or(last.elected_at.as_ref());
-        let from = last
+    if let Some(failover) = &status.last_failover {
+        let at = failover.promoted_at.as_ref().or(failover.elected_at.as_ref());
+        let replaced = failover
             .previous_primary
             .as_deref()
             .map_or_else(String::new, |p| format!(", replacing {p},"));
         let at = at.map_or_else(String::new, |t| format!(", {}", t.0));
-        all.push((
+        lines.push((
             "last change",
             format!(
-                "{} became primary{from} in term {}: {}{at}",
-                last.primary, last.term, last.reason
+                "{} became primary{replaced} in term {}: {}{at}",
+                failover.primary, failover.term, failover.reason
             ),
         ));
     }
-    all
+    lines
 }
 
 fn non_voters<'a>(
     status: &'a PrivacyDataStoreStatus,
-    agreed: &Configuration<Voter>,
+    config: &Configuration<Voter>,
 ) -> Vec<&'a str> {
     let names = status.instances.iter().map(|i| i.name.as_str());
     names
-        .filter(|name| agreed.voters.iter().all(|v| instance_name(v) != *name))
+        .filter(|name| config.voters.iter().all(|v| instance_name(v) != *name))
         .collect()
 }
 
-fn commits(store: &PrivacyDataStore, agreed: &Configuration<Voter>) -> String {
-    let rule = &agreed.sync;
-    if rule.acks == 0 {
+fn describe_commit_quorum(store: &PrivacyDataStore, config: &Configuration<Voter>) -> String {
+    let quorum = &config.sync;
+    if quorum.acks == 0 {
         return "do not wait for a standby; losing the primary now can lose the most recent commits".to_owned();
     }
-    let short = if rule.members.len() < rule.acks {
+    let shortage_note = if quorum.members.len() < quorum.acks {
         "; there are too few standbys, so commits are blocked"
     } else {
         ""
@@ -205,15 +205,15 @@ fn commits(store: &PrivacyDataStore, agreed: &Configuration<Voter>) -> String {
         Durability::Preferred => "Preferred",
     };
     format!(
-        "wait until {} of {} {} flushed them (durability {durability}){short}",
-        rule.acks,
-        names(&rule.members),
-        if rule.acks == 1 { "has" } else { "have" },
+        "wait until {} of {} {} flushed them (durability {durability}){shortage_note}",
+        quorum.acks,
+        format_voters(&quorum.members),
+        if quorum.acks == 1 { "has" } else { "have" },
     )
 }
 
-fn place(entry: &InstanceStatus) -> String {
-    let parts: Vec<&str> = [entry.zone.as_deref(), entry.region.as_deref()]
+fn format_location(instance: &InstanceStatus) -> String {
+    let parts: Vec<&str> = [instance.zone.as_deref(), instance.region.as_deref()]
         .into_iter()
         .flatten()
         .collect();
@@ -236,15 +236,15 @@ enum FailureDomain<'a> {
 }
 
 /// Returns the forecast for the loss of each instance, zone and region.
-fn scenarios<'a>(
+fn failure_scenarios<'a>(
     status: &'a PrivacyDataStoreStatus,
-    agreed: &Configuration<Voter>,
+    config: &Configuration<Voter>,
 ) -> Vec<(FailureDomain<'a>, FailureForecast)> {
-    let alive = healthy_voters(agreed, &status.instances, serves(status));
+    let healthy = healthy_voters(config, &status.instances, has_serving_primary(status));
     let mut domains: BTreeMap<FailureDomain<'a>, BTreeSet<&str>> = BTreeMap::new();
-    for entry in &status.instances {
-        let (name, region) = (entry.name.as_str(), entry.region.as_deref());
-        let zone = entry.zone.as_deref().filter(|zone| !zone.is_empty());
+    for instance in &status.instances {
+        let (name, region) = (instance.name.as_str(), instance.region.as_deref());
+        let zone = instance.zone.as_deref().filter(|zone| !zone.is_empty());
         let zone = zone.map(|zone| FailureDomain::Zone { zone, region });
         for domain in [
             Some(FailureDomain::Instance(name)),
@@ -258,25 +258,25 @@ fn scenarios<'a>(
         }
     }
     let forecasts = domains.into_iter().map(|(domain, instances)| {
-        let failed = agreed
+        let failed = config
             .voters
             .iter()
             .filter(|v| instances.contains(instance_name(v)));
         let failed: BTreeSet<Voter> = failed.cloned().collect();
-        (domain, predict_failure(agreed, &alive, &failed))
+        (domain, predict_failure(config, &healthy, &failed))
     });
     forecasts.collect()
 }
 
 /// Returns the names of the candidates, starting with those in the primary's region.
-fn ranked<'a>(
+fn rank_candidates<'a>(
     status: &PrivacyDataStoreStatus,
     candidates: &'a [Voter],
     primary: &str,
 ) -> Vec<&'a str> {
     let region = |name: &str| {
-        let entry = status.instances.iter().find(|i| i.name == name);
-        entry.and_then(|e| e.region.clone())
+        let instance = status.instances.iter().find(|i| i.name == name);
+        instance.and_then(|e| e.region.clone())
     };
     let mut names: Vec<&str> = candidates.iter().map(|v| instance_name(v)).collect();
     names.sort_by_key(|name| region(name) != region(instance_name(primary)));
@@ -284,13 +284,13 @@ fn ranked<'a>(
 }
 
 /// Renders the table of failure scenarios.
-fn futures(
+fn render_scenarios(
     store: &PrivacyDataStore,
     status: &PrivacyDataStoreStatus,
-    agreed: &Configuration<Voter>,
+    config: &Configuration<Voter>,
 ) -> String {
     let mut rows = vec![["IF THIS FAILS", "RESULT", "COMMITS", "DATA LOSS"].map(str::to_owned)];
-    for (domain, forecast) in scenarios(status, agreed) {
+    for (domain, forecast) in failure_scenarios(status, config) {
         let failed = match domain {
             FailureDomain::Instance(name) => name.to_owned(),
             FailureDomain::Zone { zone, region } => {
@@ -298,39 +298,39 @@ fn futures(
             }
             FailureDomain::Region(region) => format!("region {region}"),
         };
-        let [then, commits, lost] = row(store, status, &forecast, &agreed.primary);
-        rows.push([failed, then, commits, lost]);
+        let [result, commits, data_loss] = scenario_cells(store, status, &forecast, &config.primary);
+        rows.push([failed, result, commits, data_loss]);
     }
-    columns(&rows)
+    format_table(&rows)
 }
 
-fn row(
+fn scenario_cells(
     store: &PrivacyDataStore,
     status: &PrivacyDataStoreStatus,
-    outcome: &FailureForecast,
+    forecast: &FailureForecast,
     primary: &Voter,
 ) -> [String; 3] {
-    let flow = |commits: &CommitStatus| match commits {
+    let describe_commits = |commits: &CommitStatus| match commits {
         CommitStatus::Acknowledged => "continue".to_owned(),
         CommitStatus::Blocked(1) => "wait for 1 more standby".to_owned(),
         CommitStatus::Blocked(n) => format!("wait for {n} more standbys"),
     };
-    match outcome {
+    match forecast {
         FailureForecast::PrimarySurvives(commits) => [
             format!("{} stays primary", instance_name(primary)),
-            flow(commits),
+            describe_commits(commits),
             "none".to_owned(),
         ],
         FailureForecast::Failover(candidates, commits) => {
-            let names = ranked(status, candidates, primary);
+            let names = rank_candidates(status, candidates, primary);
             [
                 format!("{} is elected", names.join(" or ")),
-                flow(commits),
+                describe_commits(commits),
                 "none".to_owned(),
             ]
         }
-        FailureForecast::Unavailable { reason: why, may_lose_commits: blind } => {
-            let lost = match (blind, store.spec.durability) {
+        FailureForecast::Unavailable { reason, may_lose_commits } => {
+            let data_loss = match (may_lose_commits, store.spec.durability) {
                 (false, _) => "none",
                 (true, Durability::Required) => "none, once the failed instances recover",
                 (true, Durability::Preferred) => {
@@ -338,9 +338,9 @@ fn row(
                 }
             };
             [
-                format!("unavailable: {why}"),
+                format!("unavailable: {reason}"),
                 "stop".to_owned(),
-                lost.to_owned(),
+                data_loss.to_owned(),
             ]
         }
     }
@@ -352,7 +352,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_explanation() {
+    fn explains_quorum_and_failure_scenarios() {
         let instance = |n: u32, region: &str, zone: &str, role: &str| {
             json!({ "name": format!("consumers-{n}"), "region": region, "zone": zone, "id": format!("v{n}"),
                     "role": role, "ready": true, "term": 4 })
@@ -403,12 +403,12 @@ records/consumers
   region us-east     consumers-2 stays primary                                          continue none
   region us-west     unavailable: only 1 of 3 voters would remain, which is not a majority  stop  none, once the failed instances recover
 ";
-        let squeeze = |text: &str| -> Vec<String> {
+        let normalize_whitespace = |text: &str| -> Vec<String> {
             text.lines()
                 .map(|l| l.split_whitespace().collect::<Vec<_>>().join(" "))
                 .collect()
         };
-        assert_eq!(squeeze(&render(&store)), squeeze(expected));
+        assert_eq!(normalize_whitespace(&render(&store)), normalize_whitespace(expected));
         let document = json::explanation(&store);
         assert_eq!(
             document["requestedActions"],
@@ -437,9 +437,9 @@ records/consumers
             (&region["outcome"], &region["dataLoss"]),
             (&json!("unavailable"), &json!("noneAfterRecovery"))
         );
-        let mut young = store;
-        young.status.as_mut().unwrap().configuration = None;
-        assert!(json::explanation(&young)["quorum"].is_null());
-        assert!(render(&young).contains("have not formed a quorum yet"));
+        let mut without_quorum = store;
+        without_quorum.status.as_mut().unwrap().configuration = None;
+        assert!(json::explanation(&without_quorum)["quorum"].is_null());
+        assert!(render(&without_quorum).contains("have not formed a quorum yet"));
     }
 }

@@ -12,10 +12,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{Client, ResourceExt};
 use serde_json::{Value, json};
 
-use super::explain_region::{what_if, what_if_json};
-use super::geography::Geography;
+use super::explain_region::{render_dry_run, dry_run_json};
+use super::geography::TopologySnapshot;
 use super::output::{OutputFormat, condition_json};
-use super::status::columns;
+use super::status::format_table;
 use domicile_api::{ResidencyPolicy, conditions, labels};
 use domicile_rules::residency::{NodeFacts, ResidencyPermissions, RegionMatch, binding, locate_node};
 
@@ -23,55 +23,55 @@ use domicile_rules::residency::{NodeFacts, ResidencyPermissions, RegionMatch, bi
 pub async fn run(
     client: Client,
     name: &str,
-    change: Option<&str>,
+    manifests: Option<&str>,
     format: OutputFormat,
 ) -> anyhow::Result<String> {
-    let world = Geography::read(&client, Some(name)).await?;
-    let policy = world.policies.iter().find(|p| p.name_any() == name);
+    let topology = TopologySnapshot::load(&client, Some(name)).await?;
+    let policy = topology.policies.iter().find(|p| p.name_any() == name);
     let policy = policy.with_context(|| {
         format!("ResidencyPolicy {name} not found; run `kubectl get residencypolicies` to list all policies")
     })?;
-    match change {
-        Some(change) => {
-            let changed = world.with(change)?;
+    match manifests {
+        Some(manifests) => {
+            let proposed = topology.with_manifests(manifests)?;
             Ok(format.render(
-                || what_if(&world, &changed),
-                || what_if_json(&world, &changed),
+                || render_dry_run(&topology, &proposed),
+                || dry_run_json(&topology, &proposed),
             ))
         }
-        None => Ok(format.render(|| render(&world, policy), || to_json(&world, policy))),
+        None => Ok(format.render(|| render(&topology, policy), || to_json(&topology, policy))),
     }
 }
 
 /// Renders the explanation as text.
 #[must_use]
-pub fn render(world: &Geography, policy: &ResidencyPolicy) -> String {
-    let permissions = ResidencyPermissions::resolve(policy, &world.regions);
+pub fn render(topology: &TopologySnapshot, policy: &ResidencyPolicy) -> String {
+    let permissions = ResidencyPermissions::resolve(policy, &topology.regions);
     let mut out = format!(
         "ResidencyPolicy {} ({})\n",
         policy.name_any(),
         binding::format_basis(policy)
     );
-    for line in said(world, policy) {
+    for line in status_lines(topology, policy) {
         let _ = writeln!(out, "  {line}");
     }
     out.push('\n');
-    out.push_str(&permits(world, policy, &permissions));
+    out.push_str(&render_permits(topology, policy, &permissions));
     out.push('\n');
-    out.push_str(&nodes(world, &permissions));
+    out.push_str(&render_nodes(topology, &permissions));
     out.push_str("\nRESIDENCY VIOLATIONS\n");
-    let (found, unread) = (world.outside(policy), world.unread());
-    if found.is_empty() && unread.is_empty() {
+    let (violations, unchecked) = (topology.violations(policy), topology.unchecked_resources());
+    if violations.is_empty() && unchecked.is_empty() {
         out.push_str("  none\n");
     }
-    for line in &found {
+    for line in &violations {
         let _ = writeln!(out, "  {line}");
     }
-    if !unread.is_empty() {
+    if !unchecked.is_empty() {
         let _ = writeln!(
             out,
             "  not checked, because you are not allowed to list them: {}",
-            unread.join(", ")
+            unchecked.join(", ")
         );
     }
     out
@@ -80,8 +80,8 @@ pub fn render(world: &Geography, policy: &ResidencyPolicy) -> String {
 /// Returns the explanation as JSON. `nodes` and each `nodeCount` are null if the user may not list
 /// nodes.
 #[must_use]
-pub fn to_json(world: &Geography, policy: &ResidencyPolicy) -> Value {
-    let permissions = ResidencyPermissions::resolve(policy, &world.regions);
+pub fn to_json(topology: &TopologySnapshot, policy: &ResidencyPolicy) -> Value {
+    let permissions = ResidencyPermissions::resolve(policy, &topology.regions);
     let conditions: Vec<Value> = reported_conditions(policy)
         .into_iter()
         .map(condition_json)
@@ -94,14 +94,14 @@ pub fn to_json(world: &Geography, policy: &ResidencyPolicy) -> Value {
         .collect();
     let permits = policy.spec.permits.iter().map(|permit| {
         let regions: Vec<&str> = permissions.regions(permit.data).collect();
-        json!({ "data": permit.data, "nodeCount": node_count(world, &regions), "regions": regions })
+        json!({ "data": permit.data, "nodeCount": node_count(topology, &regions), "regions": regions })
     });
     let permits: Vec<Value> = permits.collect();
-    let nodes = world.nodes.as_ref().map(|nodes| {
+    let nodes = topology.nodes.as_ref().map(|nodes| {
         let mut sorted: Vec<&NodeFacts> = nodes.iter().collect();
         sorted.sort();
         let nodes = sorted.into_iter().map(|node| {
-            let (region, eligible) = eligibility(world, &permissions, node);
+            let (region, eligible) = node_eligibility(topology, &permissions, node);
             let (kinds, message) = match eligible {
                 Ok(kinds) => (kinds, None),
                 Err(message) => (Vec::new(), Some(message)),
@@ -117,11 +117,11 @@ pub fn to_json(world: &Geography, policy: &ResidencyPolicy) -> Value {
         "reconciled": is_reconciled(policy),
         "conditions": conditions,
         "namespaceSelector": selector,
-        "limitedNamespaces": limited_namespaces(world, policy),
+        "limitedNamespaces": limited_namespaces(topology, policy),
         "permits": permits,
         "nodes": nodes,
-        "violations": world.outside(policy),
-        "notChecked": world.unread(),
+        "violations": topology.violations(policy),
+        "notChecked": topology.unchecked_resources(),
     })
 }
 
@@ -153,29 +153,29 @@ fn reported_conditions(policy: &ResidencyPolicy) -> Vec<&Condition> {
 }
 
 /// Returns the namespaces whose residency label names this policy.
-fn limited_namespaces<'a>(world: &'a Geography, policy: &ResidencyPolicy) -> Vec<&'a str> {
+fn limited_namespaces<'a>(topology: &'a TopologySnapshot, policy: &ResidencyPolicy) -> Vec<&'a str> {
     let name = policy.name_any();
-    let limited = world.ceilings.iter().flatten().filter(|(_, p)| **p == name);
+    let limited = topology.namespace_policies.iter().flatten().filter(|(_, p)| **p == name);
     limited.map(|(namespace, _)| namespace.as_str()).collect()
 }
 
-fn node_count(world: &Geography, regions: &[&str]) -> Option<usize> {
+fn node_count(topology: &TopologySnapshot, regions: &[&str]) -> Option<usize> {
     let is_inside = |node: &&NodeFacts| {
-        locate_node(node, &world.regions)
+        locate_node(node, &topology.regions)
             .region()
             .is_some_and(|r| regions.contains(&r))
     };
-    Some(world.nodes.as_ref()?.iter().filter(is_inside).count())
+    Some(topology.nodes.as_ref()?.iter().filter(is_inside).count())
 }
 
 /// Returns a node's Region, and either the kinds of data that it may hold or the reason why it may
 /// hold none.
-fn eligibility(
-    world: &Geography,
+fn node_eligibility(
+    topology: &TopologySnapshot,
     permissions: &ResidencyPermissions,
     node: &NodeFacts,
 ) -> (Option<String>, Result<Vec<String>, String>) {
-    match locate_node(node, &world.regions) {
+    match locate_node(node, &topology.regions) {
         RegionMatch::Unique(region) => {
             let kinds = permissions
                 .kinds()
@@ -196,12 +196,12 @@ fn eligibility(
                 regions.join(", ")
             )),
         ),
-        RegionMatch::Unmatched => (None, Err(world.why_nowhere(node))),
+        RegionMatch::Unmatched => (None, Err(topology.explain_no_region(node))),
     }
 }
 
 /// Returns lines for the policy's conditions and the namespaces that it applies to.
-fn said(world: &Geography, policy: &ResidencyPolicy) -> Vec<String> {
+fn status_lines(topology: &TopologySnapshot, policy: &ResidencyPolicy) -> Vec<String> {
     let mut lines = Vec::new();
     if !is_reconciled(policy) {
         lines.push(
@@ -219,7 +219,7 @@ fn said(world: &Geography, policy: &ResidencyPolicy) -> Vec<String> {
     } else {
         format!("available to namespaces labeled {}", selector.join(", "))
     });
-    let limited = limited_namespaces(world, policy);
+    let limited = limited_namespaces(topology, policy);
     if !limited.is_empty() {
         lines.push(format!(
             "limits what other policies may permit in namespaces {} (label {})",
@@ -230,7 +230,7 @@ fn said(world: &Geography, policy: &ResidencyPolicy) -> Vec<String> {
     lines
 }
 
-fn permits(world: &Geography, policy: &ResidencyPolicy, permissions: &ResidencyPermissions) -> String {
+fn render_permits(topology: &TopologySnapshot, policy: &ResidencyPolicy, permissions: &ResidencyPermissions) -> String {
     let mut rows = vec![["DATA", "PERMITTED REGIONS", "NODES"].map(str::to_owned)];
     for permit in &policy.spec.permits {
         let regions: Vec<&str> = permissions.regions(permit.data).collect();
@@ -241,42 +241,42 @@ fn permits(world: &Geography, policy: &ResidencyPolicy, permissions: &ResidencyP
             } else {
                 regions.join(", ")
             },
-            node_count(world, &regions).map_or_else(|| "?".to_owned(), |count| count.to_string()),
+            node_count(topology, &regions).map_or_else(|| "?".to_owned(), |count| count.to_string()),
         ]);
     }
-    columns(&rows)
+    format_table(&rows)
 }
 
-fn nodes(world: &Geography, permissions: &ResidencyPermissions) -> String {
-    let Some(nodes) = &world.nodes else {
+fn render_nodes(topology: &TopologySnapshot, permissions: &ResidencyPermissions) -> String {
+    let Some(nodes) = &topology.nodes else {
         return "  cannot show the eligible nodes: you are not allowed to list nodes\n".to_owned();
     };
     let mut rows = vec![["NODE", "REGION", "ELIGIBLE FOR"].map(str::to_owned)];
     let mut sorted: Vec<&NodeFacts> = nodes.iter().collect();
     sorted.sort();
     for node in sorted {
-        let (region, eligible) = eligibility(world, permissions, node);
+        let (region, eligible) = node_eligibility(topology, permissions, node);
         rows.push([
             node.name.clone(),
             region.unwrap_or_else(|| "-".to_owned()),
-            eligible.map_or_else(|why| format!("none: {why}"), |kinds| kinds.join(", ")),
+            eligible.map_or_else(|reason| format!("none: {reason}"), |kinds| kinds.join(", ")),
         ]);
     }
-    columns(&rows)
+    format_table(&rows)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::geography::Placed;
+    use super::super::geography::ScheduledPod;
     use super::*;
 
-    fn world() -> Geography {
-        let of = |kind: &str, name: &str, spec: Value| json!({ "apiVersion": "domicile.dev/v1alpha1", "kind": kind, "metadata": { "name": name, "generation": 1 }, "spec": spec });
+    fn sample_topology() -> TopologySnapshot {
+        let object = |kind: &str, name: &str, spec: Value| json!({ "apiVersion": "domicile.dev/v1alpha1", "kind": kind, "metadata": { "name": name, "generation": 1 }, "spec": spec });
         let region = |name: &str, label: &str, prefix: Option<&str>| {
             let nodes = json!({ "labels": { labels::NODE_TOPOLOGY_REGION: label }, "providerIDPrefix": prefix });
-            serde_json::from_value(of("Region", name, json!({ "nodes": nodes }))).unwrap()
+            serde_json::from_value(object("Region", name, json!({ "nodes": nodes }))).unwrap()
         };
-        let mut policy = of(
+        let mut policy = object(
             "ResidencyPolicy",
             "records",
             json!({
@@ -297,7 +297,7 @@ mod tests {
             provider_id: Some(id.into()),
             usable: true,
         };
-        let mut store = of(
+        let mut store = object(
             "PrivacyDataStore",
             "consumers",
             json!({
@@ -309,13 +309,13 @@ mod tests {
         store["status"] = json!({ "primary": "consumers-1", "instances": [
             { "name": "consumers-1", "region": "us-west", "node": "w1" }, { "name": "consumers-2", "region": "us-west", "node": "c1" },
         ] });
-        let pod = |name: &str, node: &str| Placed {
+        let pod = |name: &str, node: &str| ScheduledPod {
             namespace: "r".into(),
             name: name.into(),
             node: node.into(),
-            of_store: false,
+            is_store_pod: false,
         };
-        Geography {
+        TopologySnapshot {
             policies: vec![policy],
             regions: vec![
                 region("us-west", "us-west-2", Some("aws:///us-west-2")),
@@ -333,19 +333,19 @@ mod tests {
             ]),
             stores: Some(vec![serde_json::from_value(store).unwrap()]),
             workflows: Some(vec![]),
-            ceilings: Some([("r".to_owned(), "records".to_owned())].into()),
+            namespace_policies: Some([("r".to_owned(), "records".to_owned())].into()),
             pods: Some(vec![pod("debug", "c1"), pod("fine", "w1")]),
         }
     }
 
-    fn squeeze(text: &str) -> Vec<String> {
+    fn normalize_whitespace(text: &str) -> Vec<String> {
         text.lines()
             .map(|l| l.split_whitespace().collect::<Vec<_>>().join(" "))
             .collect()
     }
 
     #[test]
-    fn the_explanation() {
+    fn explains_permits_nodes_and_violations() {
         let expected = "\
 ResidencyPolicy records (basis Contract: Annex 2)
   Enforced   True    pods on other nodes are refused
@@ -370,19 +370,19 @@ RESIDENCY VIOLATIONS
   r/consumers: instance consumers-2 is on node c1: region eu-central is not permitted for Standby by ResidencyPolicy records (basis Contract: Annex 2); permitted for Standby: us-west
 ";
         assert_eq!(
-            squeeze(&render(&world(), &world().policies[0])),
-            squeeze(expected)
+            normalize_whitespace(&render(&sample_topology(), &sample_topology().policies[0])),
+            normalize_whitespace(expected)
         );
     }
 
     #[test]
-    fn what_may_not_be_read_is_said_and_not_taken_for_nothing() {
-        let mut world = world();
-        world.nodes = None;
-        world.pods = None;
-        world.stores = None;
-        world.policies[0].metadata.generation = Some(2);
-        let text = render(&world, &world.policies[0]);
+    fn forbidden_resources_are_reported_as_not_checked() {
+        let mut topology = sample_topology();
+        topology.nodes = None;
+        topology.pods = None;
+        topology.stores = None;
+        topology.policies[0].metadata.generation = Some(2);
+        let text = render(&topology, &topology.policies[0]);
         assert!(text.contains("you are not allowed to list nodes"), "{text}");
         assert!(
             text.contains("not allowed to list them: nodes, stores, pods"),
@@ -396,9 +396,9 @@ RESIDENCY VIOLATIONS
     }
 
     #[test]
-    fn json_lists_nodes_and_violations_and_what_was_not_checked() {
-        let mut world = world();
-        let document = to_json(&world, &world.policies[0]);
+    fn json_lists_nodes_violations_and_unchecked_resources() {
+        let mut topology = sample_topology();
+        let document = to_json(&topology, &topology.policies[0]);
         assert_eq!(
             document["permits"][0],
             json!({ "data": "Primary", "regions": ["us-west"], "nodeCount": 1 })
@@ -412,8 +412,8 @@ RESIDENCY VIOLATIONS
         );
         assert_eq!(document["violations"].as_array().unwrap().len(), 2);
         assert_eq!(document["limitedNamespaces"], json!(["r"]));
-        world.nodes = None;
-        let document = to_json(&world, &world.policies[0]);
+        topology.nodes = None;
+        let document = to_json(&topology, &topology.policies[0]);
         assert!(document["nodes"].is_null() && document["permits"][0]["nodeCount"].is_null());
         assert_eq!(document["notChecked"], json!(["nodes"]));
     }

@@ -11,9 +11,9 @@ use anyhow::Context as _;
 use kube::{Client, ResourceExt};
 use serde_json::{Value, json};
 
-use super::geography::Geography;
+use super::geography::TopologySnapshot;
 use super::output::{OutputFormat, condition_json};
-use super::status::columns;
+use super::status::format_table;
 use domicile_api::{Region, conditions};
 use domicile_rules::residency::{NodeFacts, RegionMatch, check_signals, locate_node};
 
@@ -21,52 +21,52 @@ use domicile_rules::residency::{NodeFacts, RegionMatch, check_signals, locate_no
 pub async fn run(
     client: Client,
     name: &str,
-    change: Option<&str>,
+    manifests: Option<&str>,
     format: OutputFormat,
 ) -> anyhow::Result<String> {
-    let world = Geography::read(&client, None).await?;
-    if let Some(change) = change {
+    let topology = TopologySnapshot::load(&client, None).await?;
+    if let Some(manifests) = manifests {
         // The Region does not have to exist yet.
-        let changed = world.with(change)?;
+        let proposed = topology.with_manifests(manifests)?;
         return Ok(format.render(
-            || what_if(&world, &changed),
-            || what_if_json(&world, &changed),
+            || render_dry_run(&topology, &proposed),
+            || dry_run_json(&topology, &proposed),
         ));
     }
-    let region = world.regions.iter().find(|r| r.name_any() == name);
+    let region = topology.regions.iter().find(|r| r.name_any() == name);
     let region = region.with_context(|| {
         format!("Region {name} not found; run `kubectl get regions` to list all Regions")
     })?;
-    Ok(format.render(|| render(&world, region), || to_json(&world, region)))
+    Ok(format.render(|| render(&topology, region), || to_json(&topology, region)))
 }
 
 /// Renders the explanation as text.
 #[must_use]
-pub fn render(world: &Geography, region: &Region) -> String {
+pub fn render(topology: &TopologySnapshot, region: &Region) -> String {
     let name = region.name_any();
     let mut out = format!("Region {name}");
     if !region.spec.jurisdictions.is_empty() {
         let _ = write!(out, " ({})", region.spec.jurisdictions.join(", "));
     }
     out.push('\n');
-    let ready = region.status.iter().flat_map(|s| &s.conditions);
-    for c in ready.filter(|c| c.type_ == conditions::READY) {
+    let region_conditions = region.status.iter().flat_map(|s| &s.conditions);
+    for c in region_conditions.filter(|c| c.type_ == conditions::READY) {
         let _ = writeln!(out, "  {:<10} {:<7} {}", c.type_, c.status, c.message);
     }
     out.push('\n');
-    let Some(nodes) = matching_nodes(world, region) else {
+    let Some(nodes) = matching_nodes(topology, region) else {
         out.push_str("  cannot show the Region's nodes: you are not allowed to list nodes\n");
         return out;
     };
     let mut rows = vec![["NODE", "IN REGION", "STORES"].map(str::to_owned)];
     for node in nodes {
-        let member = node
-            .excluded_because
-            .map_or_else(|| "yes".to_owned(), |why| format!("no: {why}"));
-        rows.push([node.name.to_owned(), member, node.stores.join(", ")]);
+        let membership = node
+            .exclusion_reason
+            .map_or_else(|| "yes".to_owned(), |reason| format!("no: {reason}"));
+        rows.push([node.name.to_owned(), membership, node.stores.join(", ")]);
     }
-    out.push_str(&columns(&rows));
-    if world.stores.is_none() {
+    out.push_str(&format_table(&rows));
+    if topology.stores.is_none() {
         out.push_str("\n  cannot show the stores on these nodes: you are not allowed to list PrivacyDataStores\n");
     }
     out
@@ -75,16 +75,16 @@ pub fn render(world: &Geography, region: &Region) -> String {
 /// Returns the explanation as JSON. `nodes`, and each node's `stores`, are null if the user may not
 /// list them.
 #[must_use]
-pub fn to_json(world: &Geography, region: &Region) -> Value {
-    let all = region.status.iter().flat_map(|s| &s.conditions);
-    let ready: Vec<Value> = all
+pub fn to_json(topology: &TopologySnapshot, region: &Region) -> Value {
+    let region_conditions = region.status.iter().flat_map(|s| &s.conditions);
+    let ready: Vec<Value> = region_conditions
         .filter(|c| c.type_ == conditions::READY)
         .map(condition_json)
         .collect();
-    let nodes = matching_nodes(world, region).map(|nodes| {
+    let nodes = matching_nodes(topology, region).map(|nodes| {
         let nodes = nodes.iter().map(|node| {
-            let stores = world.stores.is_some().then_some(&node.stores);
-            json!({ "name": node.name, "inRegion": node.excluded_because.is_none(), "message": node.excluded_because, "stores": stores })
+            let stores = topology.stores.is_some().then_some(&node.stores);
+            json!({ "name": node.name, "inRegion": node.exclusion_reason.is_none(), "message": node.exclusion_reason, "stores": stores })
         });
         nodes.collect::<Vec<_>>()
     });
@@ -94,101 +94,101 @@ pub fn to_json(world: &Geography, region: &Region) -> Value {
 /// A node that matches at least one of a Region's location signals.
 struct MatchingNode<'a> {
     name: &'a str,
-    excluded_because: Option<String>,
+    exclusion_reason: Option<String>,
     stores: Vec<String>,
 }
 
 /// Returns `None` if the user may not list nodes.
-fn matching_nodes<'a>(world: &'a Geography, region: &Region) -> Option<Vec<MatchingNode<'a>>> {
+fn matching_nodes<'a>(topology: &'a TopologySnapshot, region: &Region) -> Option<Vec<MatchingNode<'a>>> {
     let name = region.name_any();
-    let there = stores_by_node(world);
-    let mut sorted: Vec<&NodeFacts> = world.nodes.as_ref()?.iter().collect();
+    let node_stores = stores_by_node(topology);
+    let mut sorted: Vec<&NodeFacts> = topology.nodes.as_ref()?.iter().collect();
     sorted.sort();
     let mut matching = Vec::new();
     for node in sorted {
-        let accounts = check_signals(&region.spec, node);
+        let signals = check_signals(&region.spec, node);
         // Skip nodes that match none of the Region's location signals.
-        if !accounts.iter().any(|a| a.matches) {
+        if !signals.iter().any(|a| a.matches) {
             continue;
         }
-        let excluded_because = match locate_node(node, &world.regions) {
-            RegionMatch::Unique(found) if found == name => None,
+        let exclusion_reason = match locate_node(node, &topology.regions) {
+            RegionMatch::Unique(located) if located == name => None,
             RegionMatch::Ambiguous(regions) if regions.contains(&name) => Some(format!(
                 "the node matches more than one Region ({})",
                 regions.join(", ")
             )),
             _ => {
-                let against = accounts.iter().filter(|a| !a.matches);
-                let against: Vec<String> = against.map(ToString::to_string).collect();
-                Some(against.join(", "))
+                let mismatches = signals.iter().filter(|a| !a.matches);
+                let mismatches: Vec<String> = mismatches.map(ToString::to_string).collect();
+                Some(mismatches.join(", "))
             }
         };
         matching.push(MatchingNode {
             name: &node.name,
-            excluded_because,
-            stores: there.get(node.name.as_str()).cloned().unwrap_or_default(),
+            exclusion_reason,
+            stores: node_stores.get(node.name.as_str()).cloned().unwrap_or_default(),
         });
     }
     Some(matching)
 }
 
-fn stores_by_node(world: &Geography) -> BTreeMap<&str, Vec<String>> {
-    let mut all: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for store in world.stores.iter().flatten() {
+fn stores_by_node(topology: &TopologySnapshot) -> BTreeMap<&str, Vec<String>> {
+    let mut by_node: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for store in topology.stores.iter().flatten() {
         let instances = store.status.iter().flat_map(|s| &s.instances);
         for node in instances.filter_map(|i| i.node.as_deref()) {
             let namespace = store.namespace().unwrap_or_default();
-            let on = all.entry(node).or_default();
-            on.push(format!("{namespace}/{}", store.name_any()));
+            let stores_on_node = by_node.entry(node).or_default();
+            stores_on_node.push(format!("{namespace}/{}", store.name_any()));
         }
     }
-    all.values_mut().for_each(|stores| stores.sort());
-    all
+    by_node.values_mut().for_each(|stores| stores.sort());
+    by_node
 }
 
 /// Renders the differences between two topologies: nodes that change Region, and new and resolved
 /// violations.
 #[must_use]
-pub fn what_if(now: &Geography, then: &Geography) -> String {
+pub fn render_dry_run(current: &TopologySnapshot, proposed: &TopologySnapshot) -> String {
     let mut out = "EFFECT OF APPLYING THE FILE (DRY RUN)\n".to_owned();
-    let mut quiet = true;
-    let mut say = |line: String| {
-        quiet = false;
+    let mut unchanged = true;
+    let mut report_change = |line: String| {
+        unchanged = false;
         let _ = writeln!(out, "  {line}");
     };
-    let there = stores_by_node(now);
-    for (node, before, after) in moved_nodes(now, then) {
-        let why = match &after {
-            RegionMatch::Unmatched => format!(": {}", then.why_nowhere(node)),
+    let node_stores = stores_by_node(current);
+    for (node, before, after) in moved_nodes(current, proposed) {
+        let reason = match &after {
+            RegionMatch::Unmatched => format!(": {}", proposed.explain_no_region(node)),
             _ => String::new(),
         };
-        let whose = there.get(node.name.as_str());
-        let whose = whose.map_or_else(String::new, |all| {
-            format!("; stores on the node: {}", all.join(", "))
+        let stores_note = node_stores.get(node.name.as_str());
+        let stores_note = stores_note.map_or_else(String::new, |stores| {
+            format!("; stores on the node: {}", stores.join(", "))
         });
-        let (name, before, after) = (&node.name, place(&before), place(&after));
-        say(format!(
-            "node {name} would change from {before} to {after}{why}{whose}"
+        let (name, before, after) = (&node.name, format_location(&before), format_location(&after));
+        report_change(format!(
+            "node {name} would change from {before} to {after}{reason}{stores_note}"
         ));
     }
-    let (before, after) = (now.all_outside(), then.all_outside());
+    let (before, after) = (current.all_violations(), proposed.all_violations());
     for line in after.difference(&before) {
-        say(format!("new violation: {line}"));
+        report_change(format!("new violation: {line}"));
     }
     for line in before.difference(&after) {
-        say(format!("resolved violation: {line}"));
+        report_change(format!("resolved violation: {line}"));
     }
-    if quiet {
+    if unchanged {
         out.push_str(
             "  no node would change its Region, and there would be no new residency violation\n",
         );
     }
-    let unread = now.unread();
-    if !unread.is_empty() {
+    let unchecked = current.unchecked_resources();
+    if !unchecked.is_empty() {
         let _ = writeln!(
             out,
             "  not checked, because you are not allowed to list them: {}",
-            unread.join(", ")
+            unchecked.join(", ")
         );
     }
     out
@@ -196,34 +196,34 @@ pub fn what_if(now: &Geography, then: &Geography) -> String {
 
 /// Returns the result of [`render_dry_run`] as JSON.
 #[must_use]
-pub fn what_if_json(now: &Geography, then: &Geography) -> Value {
-    let there = stores_by_node(now);
-    let nodes = moved_nodes(now, then).into_iter().map(|(node, before, after)| {
+pub fn dry_run_json(current: &TopologySnapshot, proposed: &TopologySnapshot) -> Value {
+    let node_stores = stores_by_node(current);
+    let nodes = moved_nodes(current, proposed).into_iter().map(|(node, before, after)| {
         let message = match &after {
             RegionMatch::Unique(_) => None,
-            RegionMatch::Unmatched => Some(then.why_nowhere(node)),
+            RegionMatch::Unmatched => Some(proposed.explain_no_region(node)),
             RegionMatch::Ambiguous(regions) => Some(format!("the node matches more than one Region ({})", regions.join(", "))),
         };
-        let stores = there.get(node.name.as_str()).cloned().unwrap_or_default();
+        let stores = node_stores.get(node.name.as_str()).cloned().unwrap_or_default();
         json!({ "name": node.name, "fromRegion": before.region(), "toRegion": after.region(), "message": message, "stores": stores })
     });
     let nodes: Vec<Value> = nodes.collect();
-    let (before, after) = (now.all_outside(), then.all_outside());
-    json!({ "nodeChanges": nodes, "newViolations": &after - &before, "resolvedViolations": &before - &after, "notChecked": now.unread() })
+    let (before, after) = (current.all_violations(), proposed.all_violations());
+    json!({ "nodeChanges": nodes, "newViolations": &after - &before, "resolvedViolations": &before - &after, "notChecked": current.unchecked_resources() })
 }
 
 /// Returns the nodes whose location differs under the proposed Regions, each with its old and new
 /// location.
 fn moved_nodes<'a>(
-    now: &'a Geography,
-    then: &Geography,
+    current: &'a TopologySnapshot,
+    proposed: &TopologySnapshot,
 ) -> Vec<(&'a NodeFacts, RegionMatch, RegionMatch)> {
-    let nodes = now.nodes.iter().flatten();
+    let nodes = current.nodes.iter().flatten();
     let located = nodes.map(|node| {
         (
             node,
-            locate_node(node, &now.regions),
-            locate_node(node, &then.regions),
+            locate_node(node, &current.regions),
+            locate_node(node, &proposed.regions),
         )
     });
     located
@@ -231,8 +231,8 @@ fn moved_nodes<'a>(
         .collect()
 }
 
-fn place(found: &RegionMatch) -> String {
-    match found {
+fn format_location(location: &RegionMatch) -> String {
+    match location {
         RegionMatch::Unique(region) => format!("Region {region}"),
         RegionMatch::Unmatched => "no Region".to_owned(),
         RegionMatch::Ambiguous(regions) => {
@@ -262,7 +262,7 @@ spec:
   permits: [{data: Primary, regions: [us-west]}, {data: Standby, jurisdictions: [US]}]
 ";
 
-    fn world() -> Geography {
+    fn sample_topology() -> TopologySnapshot {
         let node = |name: &str, region: &str| NodeFacts {
             name: name.into(),
             labels: [(labels::NODE_TOPOLOGY_REGION.to_owned(), region.to_owned())].into(),
@@ -276,7 +276,7 @@ spec:
                 { "name": "consumers-1", "region": "us-west", "node": "w1" }, { "name": "consumers-2", "region": "us-west", "node": "w2" },
             ] },
         });
-        let empty = Geography {
+        let empty = TopologySnapshot {
             nodes: Some(vec![
                 node("w1", "us-west-2"),
                 node("w2", "us-west-2"),
@@ -284,17 +284,17 @@ spec:
             ]),
             stores: Some(vec![serde_json::from_value(store).unwrap()]),
             workflows: Some(vec![]),
-            ceilings: Some(BTreeMap::new()),
+            namespace_policies: Some(BTreeMap::new()),
             pods: Some(vec![]),
-            ..Geography::default()
+            ..TopologySnapshot::default()
         };
-        empty.with(&format!("{REGION}---{POLICY}")).unwrap()
+        empty.with_manifests(&format!("{REGION}---{POLICY}")).unwrap()
     }
 
     #[test]
-    fn it_shows_which_nodes_are_in_it_and_who_is_there() {
-        let world = world();
-        let text = render(&world, &world.regions[0]);
+    fn lists_member_nodes_and_their_stores() {
+        let topology = sample_topology();
+        let text = render(&topology, &topology.regions[0]);
         let lines: Vec<Vec<&str>> = text
             .lines()
             .map(|l| l.split_whitespace().collect())
@@ -307,10 +307,10 @@ spec:
     }
 
     #[test]
-    fn a_change_is_told_before_it_is_made() {
-        let world = world();
-        let of = |manifests: &str| what_if(&world, &world.with(manifests).unwrap());
-        let typo = of(&REGION.replace("us-west-2", "us-west2"));
+    fn dry_run_reports_moved_nodes_and_new_violations() {
+        let topology = sample_topology();
+        let dry_run = |manifests: &str| render_dry_run(&topology, &topology.with_manifests(manifests).unwrap());
+        let typo = dry_run(&REGION.replace("us-west-2", "us-west2"));
         assert!(
             typo.contains(
                 "node w1 would change from Region us-west to no Region: the node matches no Region"
@@ -321,52 +321,52 @@ spec:
             typo.contains("; stores on the node: r/consumers\n"),
             "{typo}"
         );
-        let quiet =
+        let no_change =
             "  no node would change its Region, and there would be no new residency violation\n";
-        assert!(of(REGION).ends_with(quiet));
-        let narrowed = of(&POLICY.replace("[US]", "[DE]"));
+        assert!(dry_run(REGION).ends_with(no_change));
+        let narrowed = dry_run(&POLICY.replace("[US]", "[DE]"));
         assert!(
             narrowed.contains("new violation: r/consumers: instance consumers-2 is on node w2"),
             "{narrowed}"
         );
-        let twin = of(&REGION.replace("us-west}", "twin}"));
+        let overlapping = dry_run(&REGION.replace("us-west}", "twin}"));
         assert!(
-            twin.contains(
+            overlapping.contains(
                 "node w2 would change from Region us-west to no Region (conflict between twin, us-west)"
             ),
-            "{twin}"
+            "{overlapping}"
         );
     }
 
     #[test]
-    fn a_file_that_says_nothing_of_the_rules_is_refused_in_words() {
-        let of = |text: &str| format!("{:#}", world().with(text).unwrap_err());
+    fn dry_run_rejects_invalid_or_irrelevant_manifests() {
+        let apply_error = |text: &str| format!("{:#}", sample_topology().with_manifests(text).unwrap_err());
         assert_eq!(
-            of("kind: Pod"),
+            apply_error("kind: Pod"),
             "the --if file contains no Region or ResidencyPolicy"
         );
         assert!(
-            of("{kind: Region, metadata: {name: x}, spec: {}}")
+            apply_error("{kind: Region, metadata: {name: x}, spec: {}}")
                 .starts_with("invalid Region x in the --if file")
         );
-        assert!(of("a: [").contains("failed to parse the --if file as YAML"));
+        assert!(apply_error("a: [").contains("failed to parse the --if file as YAML"));
     }
 
     #[test]
     fn json_lists_the_nodes_and_the_effect_of_a_change() {
-        let world = world();
+        let topology = sample_topology();
         assert_eq!(
-            to_json(&world, &world.regions[0])["nodes"][0],
+            to_json(&topology, &topology.regions[0])["nodes"][0],
             json!({ "name": "w1", "inRegion": true, "message": null, "stores": ["r/consumers"] })
         );
-        let of = |manifests: &str| what_if_json(&world, &world.with(manifests).unwrap());
+        let dry_run = |manifests: &str| dry_run_json(&topology, &topology.with_manifests(manifests).unwrap());
         assert_eq!(
-            of(REGION),
+            dry_run(REGION),
             json!({ "nodeChanges": [], "newViolations": [], "resolvedViolations": [], "notChecked": [] })
         );
-        let typo = of(&REGION.replace("us-west-2", "us-west2"));
+        let typo = dry_run(&REGION.replace("us-west-2", "us-west2"));
         assert_eq!(typo["nodeChanges"][0]["fromRegion"], "us-west");
         assert!(typo["nodeChanges"][0]["toRegion"].is_null(), "{typo}");
-        assert!(of(&POLICY.replace("[US]", "[DE]"))["newViolations"][0].is_string());
+        assert!(dry_run(&POLICY.replace("[US]", "[DE]"))["newViolations"][0].is_string());
     }
 }

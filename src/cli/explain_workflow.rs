@@ -15,9 +15,9 @@ use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 
 use super::output::{OutputFormat, condition_json};
-use super::requests::page::Page;
-use super::requests::{deadline, get};
-use super::status::columns;
+use super::requests::page::TerminalText;
+use super::requests::{format_deadline, get_workflow};
+use super::status::format_table;
 use domicile_api::conditions::{self, reasons};
 use domicile_api::rights_workflow::{RightsWorkflowStatus, Scaling};
 use domicile_api::{RightsWorkflow, labels};
@@ -25,7 +25,7 @@ use domicile_operator::workflow::scaling::pools::{self, ObservedPool};
 
 /// A workflow and its worker Deployments.
 #[derive(Clone, Debug)]
-pub struct Picture {
+pub struct WorkflowSnapshot {
     pub workflow: RightsWorkflow,
     /// `None` if the Deployments could not be listed.
     pub deployments: Option<Vec<Arc<Deployment>>>,
@@ -38,32 +38,32 @@ pub async fn run(
     name: &str,
     format: OutputFormat,
 ) -> anyhow::Result<String> {
-    let workflow = get(&client, namespace, name).await?;
+    let workflow = get_workflow(&client, namespace, name).await?;
     let deployments: Api<Deployment> = Api::namespaced(client, namespace);
     let selector = format!("{}={name},{}=worker", labels::WORKFLOW, labels::COMPONENT);
-    let found = deployments
+    let listed = deployments
         .list(&ListParams::default().labels(&selector))
         .await;
-    let picture = Picture {
+    let snapshot = WorkflowSnapshot {
         workflow,
-        deployments: found
+        deployments: listed
             .ok()
-            .map(|all| all.into_iter().map(Arc::new).collect()),
+            .map(|list| list.into_iter().map(Arc::new).collect()),
     };
-    Ok(format.render(|| render(&picture, Timestamp::now()), || to_json(&picture)))
+    Ok(format.render(|| render(&snapshot, Timestamp::now()), || to_json(&snapshot)))
 }
 
 /// Renders the explanation as text.
 #[must_use]
-pub fn render(picture: &Picture, now: Timestamp) -> String {
-    let workflow = &picture.workflow;
+pub fn render(snapshot: &WorkflowSnapshot, now: Timestamp) -> String {
+    let workflow = &snapshot.workflow;
     let status = workflow.status.clone().unwrap_or_default();
-    let found = picture
+    let deployed_pools = snapshot
         .deployments
         .as_ref()
-        .map(|all| pools::observe_pools(workflow, all, &BTreeSet::new()));
-    let mut page = Page::default();
-    page.line(format!(
+        .map(|deployments| pools::observe_pools(workflow, deployments, &BTreeSet::new()));
+    let mut out = TerminalText::default();
+    out.push_line(format!(
         "{}/{}  {}",
         workflow.namespace().unwrap_or_default(),
         workflow.name_any(),
@@ -74,49 +74,49 @@ pub fn render(picture: &Picture, now: Timestamp) -> String {
                 "the operator only recommends a worker count (scaling: Recommend)",
         }
     ));
-    page.line(format!("  {}", backlog(&status, now)));
-    page.line("");
-    for line in columns(&table(workflow, &status, found.as_deref())).lines() {
-        page.line(line);
+    out.push_line(format!("  {}", describe_backlog(&status, now)));
+    out.push_line("");
+    for line in format_table(&pool_rows(workflow, &status, deployed_pools.as_deref())).lines() {
+        out.push_line(line);
     }
     for pool in &status.pools {
-        if let (Some(wanted), Some(why)) = (pool.desired, &pool.reason) {
-            let workers = if wanted == 1 { "worker" } else { "workers" };
-            page.line(format!("  {}: {wanted} {workers}, {why}", pool.region));
+        if let (Some(desired), Some(reason)) = (pool.desired, &pool.reason) {
+            let workers = if desired == 1 { "worker" } else { "workers" };
+            out.push_line(format!("  {}: {desired} {workers}, {reason}", pool.region));
         }
     }
-    page.line("");
-    for line in said(&status) {
-        page.line(format!("  {line}"));
+    out.push_line("");
+    for line in condition_lines(&status) {
+        out.push_line(format!("  {line}"));
     }
-    page.line("");
-    page.line("RECOMMENDED ACTIONS");
-    let actions = to_do(workflow, &status, found.as_deref());
+    out.push_line("");
+    out.push_line("RECOMMENDED ACTIONS");
+    let actions = recommended_actions(workflow, &status, deployed_pools.as_deref());
     if actions.is_empty() {
-        page.line("  none");
+        out.push_line("  none");
     }
     for line in actions {
-        page.line(format!("  {line}"));
+        out.push_line(format!("  {line}"));
     }
-    page.text()
+    out.into_string()
 }
 
 /// Returns the explanation as JSON. Unknown numbers are null.
 #[must_use]
-pub fn to_json(picture: &Picture) -> Value {
-    let workflow = &picture.workflow;
+pub fn to_json(snapshot: &WorkflowSnapshot) -> Value {
+    let workflow = &snapshot.workflow;
     let status = workflow.status.clone().unwrap_or_default();
-    let found = picture
+    let deployed_pools = snapshot
         .deployments
         .as_ref()
-        .map(|all| pools::observe_pools(workflow, all, &BTreeSet::new()));
+        .map(|deployments| pools::observe_pools(workflow, deployments, &BTreeSet::new()));
     let backlog = status.backlog.as_ref().map(|backlog| {
         let late = is_projection_current(&status).then_some(backlog.projected_late);
         json!({ "open": backlog.open, "nearestDeadline": backlog.nearest_deadline.as_ref().map(|at| at.0), "projectedLate": late })
     });
     let workers = workflow.spec.workers.pools.iter().map(|pool| {
         let reported = status.pools.iter().find(|p| p.region == pool.region);
-        let deployed = found
+        let deployed = deployed_pools
             .iter()
             .flatten()
             .find(|f| f.pool.region == pool.region);
@@ -143,17 +143,17 @@ pub fn to_json(picture: &Picture) -> Value {
         "backlog": backlog,
         "pools": workers,
         "conditions": reported,
-        "recommendedActions": to_do(workflow, &status, found.as_deref()),
+        "recommendedActions": recommended_actions(workflow, &status, deployed_pools.as_deref()),
     })
 }
 
 /// Returns `false` if the deadline projection may be stale because the ledger is unreachable.
 fn is_projection_current(status: &RightsWorkflowStatus) -> bool {
-    condition(status, conditions::DEADLINES_FEASIBLE)
+    find_condition(status, conditions::DEADLINES_FEASIBLE)
         .is_some_and(|(_, state, _)| state != "Unknown")
 }
 
-fn backlog(status: &RightsWorkflowStatus, now: Timestamp) -> String {
+fn describe_backlog(status: &RightsWorkflowStatus, now: Timestamp) -> String {
     let Some(backlog) = &status.backlog else {
         return "the number of open requests is unknown: the operator has not read the ledger yet"
             .to_owned();
@@ -161,7 +161,7 @@ fn backlog(status: &RightsWorkflowStatus, now: Timestamp) -> String {
     if backlog.open == 0 {
         return "no open requests".to_owned();
     }
-    let next = backlog.nearest_deadline.as_ref().map(|t| t.0);
+    let next_deadline = backlog.nearest_deadline.as_ref().map(|t| t.0);
     let late = match backlog.projected_late {
         _ if !is_projection_current(status) => "the number of late requests is unknown".to_owned(),
         0 => "none projected to be late".to_owned(),
@@ -170,41 +170,41 @@ fn backlog(status: &RightsWorkflowStatus, now: Timestamp) -> String {
     format!(
         "{} open, next deadline {}; {late}",
         backlog.open,
-        deadline(next, now)
+        format_deadline(next_deadline, now)
     )
 }
 
 /// Returns the reason, status and message of a condition.
-fn condition<'a>(
+fn find_condition<'a>(
     status: &'a RightsWorkflowStatus,
     kind: &str,
 ) -> Option<(&'a str, &'a str, &'a str)> {
-    let found = status.conditions.iter().find(|c| c.type_ == kind)?;
-    Some((&found.reason, &found.status, &found.message))
+    let condition = status.conditions.iter().find(|c| c.type_ == kind)?;
+    Some((&condition.reason, &condition.status, &condition.message))
 }
 
-fn table(
+fn pool_rows(
     workflow: &RightsWorkflow,
     status: &RightsWorkflowStatus,
-    found: Option<&[ObservedPool]>,
+    deployed_pools: Option<&[ObservedPool]>,
 ) -> Vec<[String; 7]> {
-    let head = [
+    let header = [
         "REGION", "NEEDED", "DESIRED", "REPLICAS", "READY", "MIN", "MAX",
     ];
-    let mut rows = vec![head.map(str::to_owned)];
-    let or = |n: Option<i32>| n.map_or_else(|| "?".to_owned(), |n| n.to_string());
+    let mut rows = vec![header.map(str::to_owned)];
+    let or_unknown = |n: Option<i32>| n.map_or_else(|| "?".to_owned(), |n| n.to_string());
     for pool in &workflow.spec.workers.pools {
-        let said = status.pools.iter().find(|p| p.region == pool.region);
-        let asked = found.map(|all| {
-            let there = all.iter().find(|f| f.pool.region == pool.region);
-            there.map_or_else(|| "none yet".to_owned(), |f| f.pool.workers.to_string())
+        let reported = status.pools.iter().find(|p| p.region == pool.region);
+        let replicas = deployed_pools.map(|deployed| {
+            let matching = deployed.iter().find(|f| f.pool.region == pool.region);
+            matching.map_or_else(|| "none yet".to_owned(), |f| f.pool.workers.to_string())
         });
         rows.push([
             pool.region.clone(),
-            or(said.and_then(|p| p.needed)),
-            or(said.and_then(|p| p.desired)),
-            asked.unwrap_or_else(|| "?".to_owned()),
-            or(said.and_then(|p| p.ready)),
+            or_unknown(reported.and_then(|p| p.needed)),
+            or_unknown(reported.and_then(|p| p.desired)),
+            replicas.unwrap_or_else(|| "?".to_owned()),
+            or_unknown(reported.and_then(|p| p.ready)),
             pool.min.to_string(),
             pool.max.to_string(),
         ]);
@@ -220,15 +220,15 @@ fn reported_conditions(status: &RightsWorkflowStatus) -> Vec<&Condition> {
         conditions::BACKLOG_KNOWN,
         conditions::READY,
     ];
-    let found = kinds
+    let present = kinds
         .into_iter()
         .filter_map(|kind| status.conditions.iter().find(|c| c.type_ == kind));
-    found
+    present
         .filter(|c| c.type_ != conditions::READY || c.status != "True")
         .collect()
 }
 
-fn said(status: &RightsWorkflowStatus) -> Vec<String> {
+fn condition_lines(status: &RightsWorkflowStatus) -> Vec<String> {
     let reported = reported_conditions(status).into_iter();
     let mut lines: Vec<String> = reported
         .map(|c| format!("{:<18} {:<8} {}", c.type_, c.status, c.message))
@@ -240,22 +240,22 @@ fn said(status: &RightsWorkflowStatus) -> Vec<String> {
 }
 
 /// Returns the recommended actions, most urgent first, with commands where possible.
-fn to_do(
+fn recommended_actions(
     workflow: &RightsWorkflow,
     status: &RightsWorkflowStatus,
-    found: Option<&[ObservedPool]>,
+    deployed: Option<&[ObservedPool]>,
 ) -> Vec<String> {
     let (name, namespace) = (
         workflow.name_any(),
         workflow.namespace().unwrap_or_default(),
     );
     let kubectl = format!("kubectl -n {namespace}");
-    let is = |kind: &str, reason: &str| {
-        condition(status, kind).is_some_and(|(found, ..)| found == reason)
+    let has_reason = |kind: &str, reason: &str| {
+        find_condition(status, kind).is_some_and(|(deployed, ..)| deployed == reason)
     };
-    let mut all = Vec::new();
+    let mut actions = Vec::new();
     if status.conditions.is_empty() {
-        all.push(
+        actions.push(
             "wait for the first reconcile. If no status appears, check that the operator is running: kubectl get pods -A -l \
              app.kubernetes.io/name=domicile"
                 .to_owned(),
@@ -267,64 +267,64 @@ fn to_do(
         .map(String::as_str)
         == Some("true")
     {
-        all.push(format!(
+        actions.push(format!(
             "reconciliation of this workflow is paused. To resume it: {kubectl} annotate rwf {name} {}-",
             labels::PAUSE
         ));
     }
     let feasible = conditions::DEADLINES_FEASIBLE;
-    if is(feasible, reasons::TOO_FEW_WORKERS) {
-        all.push(format!(
+    if has_reason(feasible, reasons::TOO_FEW_WORKERS) {
+        actions.push(format!(
             "raise max in spec.workers.pools (the workflow's DeadlinesFeasible condition shows how soon the extra workers are needed): \
              {kubectl} edit \
              rwf {name}"
         ));
     }
-    if is(feasible, reasons::OVERDUE) {
-        all.push(format!(
+    if has_reason(feasible, reasons::OVERDUE) {
+        actions.push(format!(
             "check which requests are overdue, and why: kubectl domicile requests {name} -n {namespace}"
         ));
     }
-    if condition(status, conditions::BACKLOG_KNOWN).is_some_and(|(_, state, _)| state == "False") {
-        all.push(format!(
+    if find_condition(status, conditions::BACKLOG_KNOWN).is_some_and(|(_, state, _)| state == "False") {
+        actions.push(format!(
             "check the store that holds the ledger: kubectl domicile status {} -n {namespace}",
             workflow.spec.ledger_ref.name
         ));
     }
-    if is(conditions::SCALED, reasons::NO_CONNECTIONS) {
-        all.push(format!(
+    if has_reason(conditions::SCALED, reasons::NO_CONNECTIONS) {
+        actions.push(format!(
             "raise max_connections of the store that holds the ledger: see kubectl -n {namespace} explain pds.spec.postgres.parameters, \
              then run {kubectl} edit pds {}",
             workflow.spec.ledger_ref.name
         ));
     }
-    if is(conditions::SCALED, reasons::SET_ELSEWHERE) {
-        let foreign = found.into_iter().flatten().filter(|f| f.external_manager.is_some());
-        let regions: Vec<&str> = foreign.map(|f| f.pool.region.as_str()).collect();
+    if has_reason(conditions::SCALED, reasons::SET_ELSEWHERE) {
+        let externally_scaled = deployed.into_iter().flatten().filter(|f| f.external_manager.is_some());
+        let regions: Vec<&str> = externally_scaled.map(|f| f.pool.region.as_str()).collect();
         let regions = if regions.is_empty() {
             "REGION".to_owned()
         } else {
             regions.join(",")
         };
-        all.push(format!(
+        actions.push(format!(
             "find and remove the controller that sets the worker replicas ({kubectl} get hpa), then return control to the operator: \
              {kubectl} annotate rwf {name} {}={regions}",
             labels::TAKE_REPLICAS
         ));
     }
-    for found in found.into_iter().flatten() {
-        if found.pool.ready < found.pool.workers {
-            all.push(format!(
+    for deployed in deployed.into_iter().flatten() {
+        if deployed.pool.ready < deployed.pool.workers {
+            actions.push(format!(
                 "{} of {} workers in {region} are not ready. If this persists, run: {kubectl} describe pods -l {}={name},{}={region}",
-                found.pool.workers - found.pool.ready,
-                found.pool.workers,
+                deployed.pool.workers - deployed.pool.ready,
+                deployed.pool.workers,
                 labels::WORKFLOW,
                 labels::REGION,
-                region = found.pool.region,
+                region = deployed.pool.region,
             ));
         }
     }
-    all
+    actions
 }
 
 #[cfg(test)]

@@ -22,51 +22,51 @@ use domicile_api::names::rights;
 use domicile_shared::postgres::tls_client_config;
 
 /// The token audience that gateways expect by default.
-const AUDIENCE: &str = "domicile";
+const TOKEN_AUDIENCE: &str = "domicile";
 /// Token lifetime. This is the minimum that Kubernetes allows.
-pub(super) const TOKEN_SECONDS: i64 = 600;
+pub(super) const TOKEN_TTL_SECONDS: i64 = 600;
 /// Timeout for starting the port-forward, for connecting through it, and for each read.
-const PATIENCE: Duration = Duration::from_secs(30);
+const IO_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An authenticated connection to a gateway. Dropping it closes the port-forward.
 #[derive(Debug)]
 pub struct GatewaySession {
-    way: Way,
+    connection: ServiceConnection,
     token: String,
 }
 
 /// An HTTPS client for one pod of a Service, connected through a port-forward that is closed on
 /// drop.
 #[derive(Debug)]
-pub(super) struct Way {
+pub(super) struct ServiceConnection {
     pub(super) client: reqwest::Client,
-    pub(super) place: String,
-    _forward: Forward,
+    pub(super) base_url: String,
+    _forward: PortForward,
 }
 
-impl Way {
+impl ServiceConnection {
     /// Starts a port-forward to `service`. The server certificate must be signed by `ca_pem`.
     pub(super) async fn open(
         namespace: &str,
         service: &str,
-        authority: &str,
+        ca_pem: &str,
         cluster: &ClusterArgs,
     ) -> anyhow::Result<Self> {
-        let (forward, port) = forward(namespace, service, cluster).await?;
+        let (forward, port) = start_port_forward(namespace, service, cluster).await?;
         let host = format!("{service}.{namespace}.svc");
-        let tls = tls_client_config(Some(authority.as_bytes()), None).map_err(anyhow::Error::msg)?;
+        let tls = tls_client_config(Some(ca_pem.as_bytes()), None).map_err(anyhow::Error::msg)?;
         let client = reqwest::Client::builder()
             .tls_backend_preconfigured(tls)
             .resolve(&host, ([127, 0, 0, 1], port).into())
             .redirect(reqwest::redirect::Policy::none())
             .no_proxy()
-            .connect_timeout(PATIENCE)
-            .read_timeout(PATIENCE)
+            .connect_timeout(IO_TIMEOUT)
+            .read_timeout(IO_TIMEOUT)
             .build()
             .context("failed to set up TLS")?;
         Ok(Self {
             client,
-            place: format!("https://{host}:{port}"),
+            base_url: format!("https://{host}:{port}"),
             _forward: forward,
         })
     }
@@ -81,55 +81,55 @@ impl GatewaySession {
         account: &str,
         cluster: &ClusterArgs,
     ) -> anyhow::Result<Self> {
-        let authority = authority(client, namespace, workflow).await?;
-        let token = token(client, namespace, account).await?;
+        let ca_pem = read_ca_certificate(client, namespace, workflow).await?;
+        let token = create_token(client, namespace, account).await?;
         let service = rights::gateway_service(workflow);
-        let way = Way::open(namespace, &service, &authority, cluster).await?;
-        Ok(Self { way, token })
+        let connection = ServiceConnection::open(namespace, &service, &ca_pem, cluster).await?;
+        Ok(Self { connection, token })
     }
 
     /// Sends a request without a body. A non-2xx response becomes an error with the gateway's
     /// message.
-    pub async fn ask(&self, method: Method, path: &str) -> anyhow::Result<Response> {
-        let answer = self.send(self.request(method, path)).await?;
-        if answer.status().is_success() {
-            return Ok(answer);
+    pub async fn call(&self, method: Method, path: &str) -> anyhow::Result<Response> {
+        let response = self.send(self.build_request(method, path)).await?;
+        if response.status().is_success() {
+            return Ok(response);
         }
-        let status = answer.status();
-        let problem: Value = answer.json().await.unwrap_or_default();
+        let status = response.status();
+        let problem: Value = response.json().await.unwrap_or_default();
         let detail = problem["detail"].as_str().unwrap_or("no reason given");
         bail!("the gateway rejected the request ({status}): {detail}");
     }
 
     /// Posts a JSON body. Unlike [`Self::call`], this also returns non-2xx responses.
     pub async fn post(&self, path: &str, body: &Value) -> anyhow::Result<Response> {
-        self.send(self.request(Method::POST, path).json(body)).await
+        self.send(self.build_request(Method::POST, path).json(body)).await
     }
 
-    fn request(&self, method: Method, path: &str) -> RequestBuilder {
-        let Way { client, place, .. } = &self.way;
-        let asked = client.request(method, format!("{place}{path}"));
-        asked.bearer_auth(&self.token)
+    fn build_request(&self, method: Method, path: &str) -> RequestBuilder {
+        let ServiceConnection { client, base_url, .. } = &self.connection;
+        let builder = client.request(method, format!("{base_url}{path}"));
+        builder.bearer_auth(&self.token)
     }
 
     async fn send(&self, request: RequestBuilder) -> anyhow::Result<Response> {
         // Omit the URL from errors, because it is meaningful only inside this process.
-        let answer = request.send().await.map_err(|e| e.without_url());
-        answer.context("failed to reach the gateway")
+        let response = request.send().await.map_err(|e| e.without_url());
+        response.context("failed to reach the gateway")
     }
 }
 
 /// Returns the PEM certificate of the CA that signs the certificates of a workflow's gateway and
 /// desk.
-pub(super) async fn authority(
+pub(super) async fn read_ca_certificate(
     client: &Client,
     namespace: &str,
     workflow: &str,
 ) -> anyhow::Result<String> {
-    let maps: Api<ConfigMap> = Api::namespaced(client.clone(), namespace);
+    let config_maps: Api<ConfigMap> = Api::namespaced(client.clone(), namespace);
     let name = rights::gateway_ca(workflow);
-    let map = errors::find(&maps, &name).await?;
-    let ca = map.and_then(|m| m.data?.remove("ca.crt"));
+    let config_map = errors::get_optional(&config_maps, &name).await?;
+    let ca = config_map.and_then(|m| m.data?.remove("ca.crt"));
     ca.with_context(|| {
         format!(
             "ConfigMap {name} with the gateway's CA certificate not found in namespace {namespace}; check that RightsWorkflow \
@@ -139,29 +139,29 @@ pub(super) async fn authority(
 }
 
 /// Requests a ServiceAccount token that is valid for [`TOKEN_TTL_SECONDS`].
-pub(super) async fn token(
+pub(super) async fn create_token(
     client: &Client,
     namespace: &str,
     account: &str,
 ) -> anyhow::Result<String> {
     let accounts: Api<ServiceAccount> = Api::namespaced(client.clone(), namespace);
-    let wanted = TokenRequest {
+    let request = TokenRequest {
         spec: Some(TokenRequestSpec {
-            audiences: Some(vec![AUDIENCE.to_owned()]),
-            expiration_seconds: Some(TOKEN_SECONDS),
+            audiences: Some(vec![TOKEN_AUDIENCE.to_owned()]),
+            expiration_seconds: Some(TOKEN_TTL_SECONDS),
             ..TokenRequestSpec::default()
         }),
         ..TokenRequest::default()
     };
-    let made = accounts
-        .create_token_request(account, &PostParams::default(), &wanted)
+    let response = accounts
+        .create_token_request(account, &PostParams::default(), &request)
         .await
         .with_context(|| {
             format!(
                 "failed to create a token for ServiceAccount {account} in namespace {namespace}"
             )
         })?;
-    made.status
+    response.status
         .and_then(|s| s.token)
         .context("the API server returned no ServiceAccount token")
 }
@@ -169,20 +169,20 @@ pub(super) async fn token(
 /// A running `kubectl port-forward`. Its standard output stays open, because kubectl keeps logging
 /// to it and would exit on a closed pipe.
 #[derive(Debug)]
-struct Forward {
+struct PortForward {
     _process: Child,
-    _said: Lines<BufReader<ChildStdout>>,
+    _stdout: Lines<BufReader<ChildStdout>>,
 }
 
 /// Starts `kubectl port-forward`, and returns it with the local port.
-async fn forward(
+async fn start_port_forward(
     namespace: &str,
     service: &str,
     cluster: &ClusterArgs,
-) -> anyhow::Result<(Forward, u16)> {
+) -> anyhow::Result<(PortForward, u16)> {
     let mut kubectl = Command::new("kubectl");
     let mut child = kubectl
-        .args(cluster.of_kubectl())
+        .args(cluster.kubectl_flags())
         .args(["--namespace", namespace, "port-forward"])
         .arg(format!("service/{service}"))
         // The desk listens on the same port.
@@ -192,16 +192,16 @@ async fn forward(
         .kill_on_drop(true)
         .spawn()
         .context("failed to run `kubectl port-forward`; check that kubectl is on your PATH")?;
-    let said = child
+    let stdout = child
         .stdout
         .take()
         .context("failed to capture the output of `kubectl port-forward`")?;
-    let mut lines = BufReader::new(said).lines();
-    let line = tokio::time::timeout(PATIENCE, lines.next_line()).await;
+    let mut lines = BufReader::new(stdout).lines();
+    let line = tokio::time::timeout(IO_TIMEOUT, lines.next_line()).await;
     let line = line.with_context(|| {
         format!(
             "timed out after {}s starting a port-forward to Service {service}",
-            PATIENCE.as_secs()
+            IO_TIMEOUT.as_secs()
         )
     })??;
     // kubectl has already printed the cause to standard error.
@@ -209,33 +209,33 @@ async fn forward(
         line.is_some(),
         "failed to start a port-forward to Service {service}; check that it has a running pod"
     );
-    let port = line.as_deref().and_then(port_of);
+    let port = line.as_deref().and_then(parse_local_port);
     let port =
         port.context("failed to parse the local port from the output of `kubectl port-forward`")?;
-    let forward = Forward {
+    let forward = PortForward {
         _process: child,
-        _said: lines,
+        _stdout: lines,
     };
     Ok((forward, port))
 }
 
 /// Parses the local port from a line such as `Forwarding from 127.0.0.1:40123 -> 8443`.
-fn port_of(line: &str) -> Option<u16> {
+fn parse_local_port(line: &str) -> Option<u16> {
     let (from, _) = line.split_once(" -> ")?;
     from.rsplit_once(':')?.1.parse().ok()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::port_of;
+    use super::parse_local_port;
 
     #[test]
-    fn kubectl_says_where_it_listens() {
+    fn parses_local_port_from_kubectl_output() {
         assert_eq!(
-            port_of("Forwarding from 127.0.0.1:40123 -> 8443"),
+            parse_local_port("Forwarding from 127.0.0.1:40123 -> 8443"),
             Some(40123)
         );
-        assert_eq!(port_of("Forwarding from [::1]:40123 -> 8443"), Some(40123));
-        assert_eq!(port_of("error: no pods"), None);
+        assert_eq!(parse_local_port("Forwarding from [::1]:40123 -> 8443"), Some(40123));
+        assert_eq!(parse_local_port("error: no pods"), None);
     }
 }

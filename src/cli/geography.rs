@@ -20,31 +20,31 @@ use domicile_rules::residency::{NodeFacts, ResidencyPermissions, check_signals, 
 
 /// A pod that is bound to a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Placed {
+pub struct ScheduledPod {
     pub namespace: String,
     pub name: String,
     pub node: String,
     /// Whether the pod has the store label.
-    pub of_store: bool,
+    pub is_store_pod: bool,
 }
 
 /// The cluster's policies, Regions, nodes and workloads. An optional field is `None` if the user
 /// may not list that resource.
 #[derive(Clone, Debug, Default)]
-pub struct Geography {
+pub struct TopologySnapshot {
     pub policies: Vec<ResidencyPolicy>,
     pub regions: Vec<Region>,
     pub nodes: Option<Vec<NodeFacts>>,
     pub stores: Option<Vec<PrivacyDataStore>>,
     pub workflows: Option<Vec<RightsWorkflow>>,
     /// For each namespace with the residency label, the name of the policy that limits it.
-    pub ceilings: Option<BTreeMap<String, String>>,
+    pub namespace_policies: Option<BTreeMap<String, String>>,
     /// The pods in the limited namespaces selected by [`Self::load`]. `None` if any of them could
     /// not be listed.
-    pub pods: Option<Vec<Placed>>,
+    pub pods: Option<Vec<ScheduledPod>>,
 }
 
-async fn list<K>(client: &Client) -> kube::Result<Vec<K>>
+async fn list_all<K>(client: &Client) -> kube::Result<Vec<K>>
 where
     K: Resource + Clone + DeserializeOwned + std::fmt::Debug,
     K::DynamicType: Default,
@@ -54,55 +54,55 @@ where
 }
 
 /// Maps a Forbidden error to `None`.
-fn allowed<T>(found: kube::Result<T>) -> anyhow::Result<Option<T>> {
-    match found {
-        Ok(found) => Ok(Some(found)),
+fn none_if_forbidden<T>(result: kube::Result<T>) -> anyhow::Result<Option<T>> {
+    match result {
+        Ok(result) => Ok(Some(result)),
         Err(kube::Error::Api(status)) if status.is_forbidden() => Ok(None),
         Err(error) => Err(error.into()),
     }
 }
 
 /// Returns `None` for a pod that is unscheduled or has terminated.
-fn placed(pod: &Pod) -> Option<Placed> {
-    let ended = pod
+fn scheduled_pod(pod: &Pod) -> Option<ScheduledPod> {
+    let terminated = pod
         .status
         .as_ref()
         .and_then(|s| s.phase.as_deref())
         .is_some_and(|phase| phase == "Succeeded" || phase == "Failed");
     let node = pod.spec.as_ref()?.node_name.clone()?;
-    (!ended && !node.is_empty()).then(|| Placed {
+    (!terminated && !node.is_empty()).then(|| ScheduledPod {
         namespace: pod.namespace().unwrap_or_default(),
         name: pod.name_any(),
         node,
-        of_store: pod.labels().contains_key(labels::STORE),
+        is_store_pod: pod.labels().contains_key(labels::STORE),
     })
 }
 
-impl Geography {
+impl TopologySnapshot {
     /// Lists all resources. Pods are listed only in the namespaces limited by `policy`, or by any
     /// policy if it is `None`.
     ///
     /// Fails if the user may not list policies or Regions.
-    pub async fn read(client: &Client, policy: Option<&str>) -> anyhow::Result<Self> {
-        let policies = list(client).await?;
-        let regions = list(client).await?;
-        let nodes = allowed(list::<Node>(client).await)?;
+    pub async fn load(client: &Client, policy: Option<&str>) -> anyhow::Result<Self> {
+        let policies = list_all(client).await?;
+        let regions = list_all(client).await?;
+        let nodes = none_if_forbidden(list_all::<Node>(client).await)?;
         let namespaces: Api<Namespace> = Api::all(client.clone());
-        let labelled = ListParams::default().labels(labels::RESIDENCY);
-        let ceilings = allowed(namespaces.list(&labelled).await)?.map(|all| {
-            all.iter()
+        let labeled = ListParams::default().labels(labels::RESIDENCY);
+        let namespace_policies = none_if_forbidden(namespaces.list(&labeled).await)?.map(|items| {
+            items.iter()
                 .filter_map(|n| Some((n.name_any(), n.labels().get(labels::RESIDENCY)?.clone())))
                 .collect::<BTreeMap<_, _>>()
         });
-        let mut pods = ceilings.is_some().then(Vec::new);
-        let concerned = |ceiling: &str| policy.is_none_or(|policy| policy == ceiling);
-        for (namespace, _) in ceilings.iter().flatten().filter(|(_, c)| concerned(c)) {
+        let mut pods = namespace_policies.is_some().then(Vec::new);
+        let is_selected = |limiting_policy: &str| policy.is_none_or(|policy| policy == limiting_policy);
+        for (namespace, _) in namespace_policies.iter().flatten().filter(|(_, c)| is_selected(c)) {
             let api: Api<Pod> = Api::namespaced(client.clone(), namespace);
-            let found = allowed(api.list(&ListParams::default()).await)?;
-            pods = match (pods, found) {
-                (Some(mut all), Some(found)) => {
-                    all.extend(found.iter().filter_map(placed));
-                    Some(all)
+            let listed = none_if_forbidden(api.list(&ListParams::default()).await)?;
+            pods = match (pods, listed) {
+                (Some(mut items), Some(listed)) => {
+                    items.extend(listed.iter().filter_map(scheduled_pod));
+                    Some(items)
                 }
                 _ => None,
             };
@@ -110,10 +110,10 @@ impl Geography {
         Ok(Self {
             policies,
             regions,
-            nodes: nodes.map(|all| all.iter().map(node_facts).collect()),
-            stores: allowed(list(client).await)?,
-            workflows: allowed(list(client).await)?,
-            ceilings,
+            nodes: nodes.map(|items| items.iter().map(node_facts).collect()),
+            stores: none_if_forbidden(list_all(client).await)?,
+            workflows: none_if_forbidden(list_all(client).await)?,
+            namespace_policies,
             pods,
         })
     }
@@ -122,48 +122,48 @@ impl Geography {
     /// Other kinds are ignored.
     ///
     /// Fails if the stream is invalid or contains neither kind.
-    pub fn with(&self, manifests: &str) -> anyhow::Result<Self> {
-        let mut changed = self.clone();
+    pub fn with_manifests(&self, manifests: &str) -> anyhow::Result<Self> {
+        let mut proposed = self.clone();
         let mut found = false;
         let objects: Vec<serde_json::Value> = serde_yaml::from_multiple(manifests)
             .context("failed to parse the --if file as YAML")?;
         for object in objects {
             match object["kind"].as_str() {
-                Some("Region") => replace(&mut changed.regions, object)?,
-                Some("ResidencyPolicy") => replace(&mut changed.policies, object)?,
+                Some("Region") => upsert(&mut proposed.regions, object)?,
+                Some("ResidencyPolicy") => upsert(&mut proposed.policies, object)?,
                 _ => continue,
             }
             found = true;
         }
         anyhow::ensure!(found, "the --if file contains no Region or ResidencyPolicy");
-        Ok(changed)
+        Ok(proposed)
     }
 
     /// Returns the sorted violations of `policy`.
     #[must_use]
-    pub fn outside(&self, policy: &ResidencyPolicy) -> Vec<String> {
+    pub fn violations(&self, policy: &ResidencyPolicy) -> Vec<String> {
         let name = policy.name_any();
         let permissions = ResidencyPermissions::resolve(policy, &self.regions);
-        let none = Vec::new();
-        let nodes = self.nodes.as_ref().unwrap_or(&none);
-        let under = |namespace: Option<String>| {
-            let ceilings = self.ceilings.iter().flatten();
-            let above = ceilings
+        let no_nodes = Vec::new();
+        let nodes = self.nodes.as_ref().unwrap_or(&no_nodes);
+        let permissions_in = |namespace: Option<String>| {
+            let namespace_policies = self.namespace_policies.iter().flatten();
+            let namespace_policy = namespace_policies
                 .filter(|(n, _)| Some(*n) == namespace.as_ref())
                 .find_map(|(_, p)| self.policies.iter().find(|q| q.name_any() == *p));
             let own = permissions.clone();
-            match above {
-                Some(above) if above.name_any() != name => {
-                    own.limited_by(ResidencyPermissions::resolve(above, &self.regions))
+            match namespace_policy {
+                Some(namespace_policy) if namespace_policy.name_any() != name => {
+                    own.limited_by(ResidencyPermissions::resolve(namespace_policy, &self.regions))
                 }
                 _ => own,
             }
         };
-        let mut found: Vec<String> = Vec::new();
+        let mut violations: Vec<String> = Vec::new();
         let stores = self.stores.iter().flatten();
         for store in stores.filter(|s| s.spec.residency_policy_ref.name == name) {
-            let permissions = under(store.namespace());
-            found.extend(forbidden::store_violations(
+            let permissions = permissions_in(store.namespace());
+            violations.extend(forbidden::store_violations(
                 store,
                 &permissions,
                 &self.regions,
@@ -172,46 +172,46 @@ impl Geography {
         }
         let workflows = self.workflows.iter().flatten();
         for workflow in workflows.filter(|w| w.spec.residency_policy_ref.name == name) {
-            let permissions = under(workflow.namespace());
-            found.extend(forbidden::workflow_violations(workflow, &permissions));
+            let permissions = permissions_in(workflow.namespace());
+            violations.extend(forbidden::workflow_violations(workflow, &permissions));
         }
-        found.extend(self.pods_outside(policy, &permissions, nodes));
-        found.sort();
-        found
+        violations.extend(self.pod_violations(policy, &permissions, nodes));
+        violations.sort();
+        violations
     }
 
-    fn pods_outside(
+    fn pod_violations(
         &self,
         policy: &ResidencyPolicy,
         permissions: &ResidencyPermissions,
         nodes: &[NodeFacts],
     ) -> Vec<String> {
-        let (Some(pods), Some(ceilings), Some(_)) = (&self.pods, &self.ceilings, &self.nodes)
+        let (Some(pods), Some(namespace_policies), Some(_)) = (&self.pods, &self.namespace_policies, &self.nodes)
         else {
             return Vec::new();
         };
         // Check against the current rules, not the published status, to catch pods that were bound
         // before the policy was narrowed.
-        let now = fresh(policy, permissions, &self.regions, nodes);
+        let current_policy = with_current_status(policy, permissions, &self.regions, nodes);
         let name = policy.name_any();
-        let held = pods
+        let limited_pods = pods
             .iter()
-            .filter(|pod| ceilings.get(&pod.namespace) == Some(&name));
-        held.filter_map(|pod| {
+            .filter(|pod| namespace_policies.get(&pod.namespace) == Some(&name));
+        limited_pods.filter_map(|pod| {
             let node = nodes.iter().find(|n| n.name == pod.node);
             let label = node.and_then(|n| n.labels.get(labels::NODE_TOPOLOGY_REGION));
             let bound = PodBinding {
                 namespace: &pod.namespace,
                 node: &pod.node,
                 region: label.map(String::as_str),
-                kinds: if pod.of_store {
+                kinds: if pod.is_store_pod {
                     &STORE_KINDS
                 } else {
                     &POD_KINDS
                 },
             };
-            let refusal = binding::check_binding(&now, &bound).err()?;
-            Some(format!("pod {}/{}: {refusal}", pod.namespace, pod.name))
+            let violation = binding::check_binding(&current_policy, &bound).err()?;
+            Some(format!("pod {}/{}: {violation}", pod.namespace, pod.name))
         })
         .collect()
     }
@@ -219,39 +219,39 @@ impl Geography {
     /// Returns the violations of all policies. Store conditions are ignored, because they reflect
     /// the deployed rules and would be wrong in a dry run.
     #[must_use]
-    pub fn all_outside(&self) -> BTreeSet<String> {
-        let mut plain = self.clone();
-        for store in plain.stores.iter_mut().flatten() {
+    pub fn all_violations(&self) -> BTreeSet<String> {
+        let mut topology = self.clone();
+        for store in topology.stores.iter_mut().flatten() {
             if let Some(status) = &mut store.status {
                 status.conditions.clear();
             }
         }
-        let policies = plain.policies.iter();
-        policies.flat_map(|p| plain.outside(p)).collect()
+        let policies = topology.policies.iter();
+        policies.flat_map(|p| topology.violations(p)).collect()
     }
 
     /// Explains why a node is in no Region by listing the mismatched signals of each partially
     /// matching Region.
     #[must_use]
-    pub fn why_nowhere(&self, node: &NodeFacts) -> String {
-        let mut nearest: Vec<String> = Vec::new();
+    pub fn explain_no_region(&self, node: &NodeFacts) -> String {
+        let mut near_misses: Vec<String> = Vec::new();
         for region in &self.regions {
-            let all = check_signals(&region.spec, node);
-            if all.iter().any(|a| a.matches) {
-                let against: Vec<String> = all
+            let signals = check_signals(&region.spec, node);
+            if signals.iter().any(|a| a.matches) {
+                let mismatches: Vec<String> = signals
                     .iter()
                     .filter(|a| !a.matches)
                     .map(ToString::to_string)
                     .collect();
-                nearest.push(format!(
+                near_misses.push(format!(
                     "not in Region {}: {}",
                     region.name_any(),
-                    against.join(", ")
+                    mismatches.join(", ")
                 ));
             }
         }
-        nearest.sort();
-        if nearest.is_empty() {
+        near_misses.sort();
+        if near_misses.is_empty() {
             let label = node.labels.get(labels::NODE_TOPOLOGY_REGION);
             let label = label.map_or("none".to_owned(), Clone::clone);
             let id = node.provider_id.as_deref().unwrap_or("none");
@@ -260,45 +260,45 @@ impl Geography {
                 labels::NODE_TOPOLOGY_REGION
             )
         } else {
-            nearest.join("; ")
+            near_misses.join("; ")
         }
     }
 
     /// Returns the resources that the user may not list.
     #[must_use]
-    pub fn unread(&self) -> Vec<&'static str> {
-        let unread = [
+    pub fn unchecked_resources(&self) -> Vec<&'static str> {
+        let resources = [
             ("nodes", self.nodes.is_none()),
             ("stores", self.stores.is_none()),
             ("workflows", self.workflows.is_none()),
-            ("namespaces", self.ceilings.is_none()),
+            ("namespaces", self.namespace_policies.is_none()),
             ("pods", self.pods.is_none()),
         ];
-        let unread = unread.into_iter().filter(|(_, missing)| *missing);
-        unread.map(|(what, _)| what).collect()
+        let resources = resources.into_iter().filter(|(_, missing)| *missing);
+        resources.map(|(name, _)| name).collect()
     }
 }
 
 /// Deserializes `object` and adds it to `objects`, replacing any object of the same name.
-fn replace<K: Resource + DeserializeOwned>(
-    all: &mut Vec<K>,
+fn upsert<K: Resource + DeserializeOwned>(
+    objects: &mut Vec<K>,
     object: serde_json::Value,
 ) -> anyhow::Result<()> {
-    let what = format!(
+    let description = format!(
         "{} {}",
         object["kind"].as_str().unwrap_or_default(),
         object["metadata"]["name"].as_str().unwrap_or("(unnamed)")
     );
     let new: K = serde_json::from_value(object)
-        .with_context(|| format!("invalid {what} in the --if file"))?;
+        .with_context(|| format!("invalid {description} in the --if file"))?;
     let name = new.name_any();
-    all.retain(|old| old.name_any() != name);
-    all.push(new);
+    objects.retain(|old| old.name_any() != name);
+    objects.push(new);
     Ok(())
 }
 
 /// Returns the policy with the status that the operator would publish now.
-fn fresh(
+fn with_current_status(
     policy: &ResidencyPolicy,
     permissions: &ResidencyPermissions,
     regions: &[Region],

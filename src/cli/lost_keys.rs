@@ -12,74 +12,74 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{Api, Client, ResourceExt};
 
 use super::errors;
-use super::promote_and_fence::set;
+use super::promote_and_fence::set_annotation;
 use super::watch::await_condition;
 use domicile_api::conditions;
 use domicile_api::{RightsWorkflow, labels};
 use domicile_operator::workflow::lost_keys::confirmation_code;
 
 /// Time allowed for the gateways to drain and for the operator to generate new keys.
-const PATIENCE: Duration = Duration::from_secs(120);
+const KEY_REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// What `accept-lost-keys` is told.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub struct Accept {
+pub struct AcceptLostKeysArgs {
     /// Confirm the loss and generate new keys. Without this flag, the command only shows what would be lost.
     #[arg(long)]
     pub yes: bool,
 }
 
 /// Describes the key loss. With `--yes`, also requests new keys and waits for the operator.
-pub async fn accept(
+pub async fn run(
     client: Client,
     namespace: &str,
     name: &str,
-    args: Accept,
+    args: AcceptLostKeysArgs,
 ) -> anyhow::Result<String> {
     let api: Api<RightsWorkflow> = Api::namespaced(client, namespace);
-    let Some(workflow) = errors::find(&api, name).await? else {
+    let Some(workflow) = errors::get_optional(&api, name).await? else {
         bail!(
             "RightsWorkflow {name} not found in namespace {namespace}; run `kubectl get rwf -A` to list all workflows"
         );
     };
-    let (word, losses) = losses(&workflow)?;
+    let (token, description) = describe_key_loss(&workflow)?;
     if !args.yes {
-        print!("{losses}");
+        print!("{description}");
         bail!(
             "no changes were made; if the keys cannot be recovered, run the command again with --yes"
         );
     }
-    set(&api, workflow, labels::ACCEPT_LOST_KEYS, |_| {
-        Some(word.clone())
+    set_annotation(&api, workflow, labels::ACCEPT_LOST_KEYS, |_| {
+        Some(token.clone())
     })
     .await?;
-    let answered = |workflow: Option<&RightsWorkflow>| {
+    let is_processed = |workflow: Option<&RightsWorkflow>| {
         workflow.is_none_or(|w| !w.annotations().contains_key(labels::ACCEPT_LOST_KEYS))
     };
-    let Ok(seen) = tokio::time::timeout(PATIENCE, await_condition(api, name, answered)).await
+    let Ok(result) = tokio::time::timeout(KEY_REPLACEMENT_TIMEOUT, await_condition(api, name, is_processed)).await
     else {
-        print!("{losses}");
+        print!("{description}");
         bail!(
             "timed out after {}s waiting for the operator to generate new keys; see `kubectl describe rwf {name}` for the cause. Key \
              replacement is still pending; cancel it with `kubectl annotate rwf {name} {}-`",
-            PATIENCE.as_secs(),
+            KEY_REPLACEMENT_TIMEOUT.as_secs(),
             labels::ACCEPT_LOST_KEYS
         );
     };
-    seen.context("new keys were requested, but watching the workflow for the result failed")?
+    result.context("new keys were requested, but watching the workflow for the result failed")?
         .context("the workflow was deleted while waiting for new keys")?;
     Ok(format!(
-        "{losses}\nThe operator has processed your confirmation. See the events in `kubectl describe rwf {name}` for the result, and \
+        "{description}\nThe operator has processed your confirmation. See the events in `kubectl describe rwf {name}` for the result, and \
          `kubectl domicile requests {name}` for the open privacy requests.\n"
     ))
 }
 
 /// Returns the annotation value that accepts the current key loss, and a description of the
 /// consequences.
-fn losses(workflow: &RightsWorkflow) -> anyhow::Result<(String, String)> {
+fn describe_key_loss(workflow: &RightsWorkflow) -> anyhow::Result<(String, String)> {
     let status = workflow.status.clone().unwrap_or_default();
-    let condition = of_keys(&status.conditions);
-    let Some((condition, word)) = condition.and_then(|c| Some((c, confirmation_code(c)?))) else {
+    let condition = keys_present_condition(&status.conditions);
+    let Some((condition, token)) = condition.and_then(|c| Some((c, confirmation_code(c)?))) else {
         let name = workflow.name_any();
         let Some(condition) = condition else {
             bail!(
@@ -93,26 +93,26 @@ fn losses(workflow: &RightsWorkflow) -> anyhow::Result<(String, String)> {
             condition.message
         );
     };
-    let open = status.backlog.map_or_else(
+    let open_requests = status.backlog.map_or_else(
         || "The number of open requests is unknown.".to_owned(),
         |backlog| match backlog.open {
             0 => "There are no open requests.".to_owned(),
-            open => format!(
-                "{open} requests are open. Those that cannot be decrypted end in the state `unreadable`, and their data subjects must \
+            open_requests => format!(
+                "{open_requests} requests are open. Those that cannot be decrypted end in the state `unreadable`, and their data subjects must \
                  submit them again."
             ),
         },
     );
     let out = format!(
-        "{}\n{open}\nWorkers that started before the keys were lost still have them in memory, and keep completing requests until new keys \
+        "{}\n{open_requests}\nWorkers that started before the keys were lost still have them in memory, and keep completing requests until new keys \
          are generated.\nThe gateways are unavailable for up to a minute while the keys are replaced.\n",
         condition.message
     );
-    Ok((word, out))
+    Ok((token, out))
 }
 
-fn of_keys(all: &[Condition]) -> Option<&Condition> {
-    all.iter().find(|c| c.type_ == conditions::KEYS_PRESENT)
+fn keys_present_condition(workflow_conditions: &[Condition]) -> Option<&Condition> {
+    workflow_conditions.iter().find(|c| c.type_ == conditions::KEYS_PRESENT)
 }
 
 #[cfg(test)]
@@ -140,27 +140,27 @@ mod tests {
     }
 
     #[test]
-    fn what_is_lost_is_said_and_the_word_fits_this_loss_alone() {
-        let (word, said) = losses(&workflow("False", "KeysLost", 7)).unwrap();
-        assert_eq!(word, "KeysLost@2027-01-01T00:00:07Z");
-        assert!(said.starts_with("Secret x is gone\n"), "{said}");
-        assert!(said.contains("7 requests are open"), "{said}");
-        let (_, said) = losses(&workflow("False", "KeysLost", 0)).unwrap();
-        assert!(said.contains("There are no open requests"), "{said}");
-        let (word, _) = losses(&workflow("False", "KeysDamaged", 7)).unwrap();
-        assert_eq!(word, "KeysDamaged@2027-01-01T00:00:07Z");
+    fn describes_loss_and_binds_token_to_it() {
+        let (token, description) = describe_key_loss(&workflow("False", "KeysLost", 7)).unwrap();
+        assert_eq!(token, "KeysLost@2027-01-01T00:00:07Z");
+        assert!(description.starts_with("Secret x is gone\n"), "{description}");
+        assert!(description.contains("7 requests are open"), "{description}");
+        let (_, description) = describe_key_loss(&workflow("False", "KeysLost", 0)).unwrap();
+        assert!(description.contains("There are no open requests"), "{description}");
+        let (token, _) = describe_key_loss(&workflow("False", "KeysDamaged", 7)).unwrap();
+        assert_eq!(token, "KeysDamaged@2027-01-01T00:00:07Z");
     }
 
     #[test]
-    fn keys_that_are_there_cannot_be_given_up() {
-        let error = losses(&workflow("True", "AsSpecified", 7)).unwrap_err();
+    fn fails_unless_keys_are_reported_lost() {
+        let error = describe_key_loss(&workflow("True", "AsSpecified", 7)).unwrap_err();
         assert!(
             error.to_string().contains("consumers has no key loss"),
             "{error}"
         );
-        let mut fresh = workflow("True", "AsSpecified", 7);
-        fresh.status = None;
-        let error = losses(&fresh).unwrap_err();
+        let mut without_status = workflow("True", "AsSpecified", 7);
+        without_status.status = None;
+        let error = describe_key_loss(&without_status).unwrap_err();
         assert!(
             error
                 .to_string()

@@ -57,7 +57,7 @@ impl ClusterArgs {
     /// Returns the equivalent flags for a kubectl subprocess. Callers pass the namespace
     /// separately, because it may come from the context.
     #[must_use]
-    pub fn of_kubectl(&self) -> Vec<String> {
+    pub fn kubectl_flags(&self) -> Vec<String> {
         let context = self.context.iter().map(|c| format!("--context={c}"));
         let path = self.kubeconfig.iter();
         let path = path.map(|p| format!("--kubeconfig={}", p.display()));
@@ -85,7 +85,7 @@ impl ClusterArgs {
             .namespace
             .clone()
             .unwrap_or_else(|| config.default_namespace.clone());
-        errors::asks(config.cluster_url.to_string());
+        errors::set_api_server_url(config.cluster_url.to_string());
         Ok((Client::try_from(config)?, namespace))
     }
 }

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_selected_format_is_rendered() {
+    fn renders_only_selected_format() {
         let render = |format: OutputFormat| {
             format.render(|| "text\n".to_owned(), || serde_json::json!({ "count": 1 }))
         };

@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::explain;
-use super::status::{ask, get, serves};
+use super::status::{fetch_pod_status, get_store, has_serving_primary};
 use super::watch::await_condition;
 use domicile_api::instance_status::Status;
 use domicile_api::privacy_data_store::InstanceStatus;
@@ -26,15 +26,15 @@ use domicile_operator::store::successor::{best_switchover_target, count_missing_
 use domicile_operator::store::{elsewhere, primary};
 
 /// How long a command waits for the requested change.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of attempts to patch an object that is being updated concurrently.
-const ATTEMPTS: usize = 4;
-const MANAGER: &str = "kubectl-domicile";
+const MAX_PATCH_ATTEMPTS: usize = 4;
+const FIELD_MANAGER: &str = "kubectl-domicile";
 
 /// What `promote` is told.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[group(id = "promote-options")]
-pub struct Promote {
+pub struct PromoteArgs {
     /// Instance to promote. Defaults to the best ready standby that is eligible to be primary.
     pub instance: Option<String>,
     /// Force the promotion even though acknowledged commits may be lost. Use this only if the instances that hold those commits are
@@ -46,14 +46,14 @@ pub struct Promote {
     pub yes: bool,
 }
 
-fn entries(store: &PrivacyDataStore) -> &[InstanceStatus] {
+fn instances(store: &PrivacyDataStore) -> &[InstanceStatus] {
     store
         .status
         .as_ref()
         .map_or(&[], |s| s.instances.as_slice())
 }
 
-async fn annotate<K>(
+async fn patch_annotation<K>(
     api: &Api<K>,
     object: &K,
     annotation: &str,
@@ -68,7 +68,7 @@ where
         "uid": object.uid(), "resourceVersion": object.resource_version(), "annotations": { annotation: value },
     } });
     let params = PatchParams {
-        field_manager: Some(MANAGER.to_owned()),
+        field_manager: Some(FIELD_MANAGER.to_owned()),
         ..PatchParams::default()
     };
     api.patch(&object.name_any(), &params, &Patch::Merge(patch))
@@ -77,7 +77,7 @@ where
 
 /// Sets an annotation to `value(object)`, or removes it if that is `None`. On a conflict, fetches
 /// the object again and retries.
-pub(super) async fn set<K>(
+pub(super) async fn set_annotation<K>(
     api: &Api<K>,
     mut object: K,
     annotation: &str,
@@ -86,9 +86,9 @@ pub(super) async fn set<K>(
 where
     K: Resource + Clone + DeserializeOwned + Debug,
 {
-    for _ in 0..ATTEMPTS {
-        let wanted = value(&object);
-        match annotate(api, &object, annotation, wanted).await {
+    for _ in 0..MAX_PATCH_ATTEMPTS {
+        let new_value = value(&object);
+        match patch_annotation(api, &object, annotation, new_value).await {
             Ok(object) => return Ok(object),
             Err(kube::Error::Api(status)) if status.is_conflict() => {
                 object = api.get(&object.name_any()).await?;
@@ -97,7 +97,7 @@ where
         }
     }
     bail!(
-        "failed to annotate {}: {ATTEMPTS} attempts conflicted with concurrent updates; try again",
+        "failed to annotate {}: {MAX_PATCH_ATTEMPTS} attempts conflicted with concurrent updates; try again",
         object.name_any()
     )
 }
@@ -108,35 +108,35 @@ pub async fn promote(
     client: Client,
     namespace: &str,
     name: &str,
-    args: Promote,
+    args: PromoteArgs,
 ) -> anyhow::Result<String> {
-    let store = get(&client, namespace, name).await?;
+    let store = get_store(&client, namespace, name).await?;
     if args.accept_data_loss {
-        return Box::pin(accept_loss(client, namespace, store, args)).await;
+        return Box::pin(force_promote(client, namespace, store, args)).await;
     }
-    let before = primary::current(&store).map(|l| (l.name.to_owned(), l.term));
+    let old_primary = primary::current(&store).map(|l| (l.name.to_owned(), l.term));
     let target = match args.instance {
         Some(target) => target,
         None => best_switchover_target(&store).map(str::to_owned).context(
             "no ready standby is eligible to be primary; run `kubectl domicile explain` for details",
         )?,
     };
-    if before
+    if old_primary
         .as_ref()
         .is_some_and(|(primary, _)| *primary == target)
     {
         return Ok(format!("{target} is already the primary\n"));
     }
-    if let Some((far, _)) = &before
-        && elsewhere::remote_status(&store, far).is_some()
+    if let Some((current, _)) = &old_primary
+        && elsewhere::remote_status(&store, current).is_some()
     {
         bail!(
-            "primary {far} is in another Kubernetes cluster; request the switchover in that cluster"
+            "primary {current} is in another Kubernetes cluster; request the switchover in that cluster"
         );
     }
     let all_clusters = store.with_remote_instances();
-    if let Some(why) = switchover_blocker(&all_clusters, &target) {
-        bail!("cannot promote {target}: {why}");
+    if let Some(reason) = switchover_blocker(&all_clusters, &target) {
+        bail!("cannot promote {target}: {reason}");
     }
     let missing = count_missing_slots(&all_clusters, &target);
     if missing > 0 {
@@ -146,165 +146,165 @@ pub async fn promote(
         );
     }
     let api: Api<PrivacyDataStore> = Api::namespaced(client, namespace);
-    set(&api, store, labels::PROMOTE, |_| Some(target.clone())).await?;
-    let wanted = target.clone();
-    let over = move |store: Option<&PrivacyDataStore>| {
+    set_annotation(&api, store, labels::PROMOTE, |_| Some(target.clone())).await?;
+    let target_name = target.clone();
+    let is_done = move |store: Option<&PrivacyDataStore>| {
         store.is_none_or(|s| {
-            let there = primary::current(s).is_some_and(|l| l.name == wanted);
-            there || s.annotations().get(labels::PROMOTE) != Some(&wanted)
+            let promoted = primary::current(s).is_some_and(|l| l.name == target_name);
+            promoted || s.annotations().get(labels::PROMOTE) != Some(&target_name)
         })
     };
-    match tokio::time::timeout(PATIENCE, await_condition(api, name, over)).await {
+    match tokio::time::timeout(WAIT_TIMEOUT, await_condition(api, name, is_done)).await {
         Err(_) => bail!(
             "timed out after {}s waiting for {target} to become primary. The request stays pending for 10 minutes; cancel it with \
              `kubectl annotate pds {name} {}-`",
-            PATIENCE.as_secs(),
+            WAIT_TIMEOUT.as_secs(),
             labels::PROMOTE
         ),
-        Ok(seen) => {
-            let store = seen
+        Ok(result) => {
+            let store = result
                 .context(
                     "the promotion was requested, but watching the store for the result failed",
                 )?
                 .context("the store was deleted during the promotion")?;
-            let reached = primary::current(&store).filter(|l| l.name == target);
-            let Some(leader) = reached else {
+            let new_primary = primary::current(&store).filter(|l| l.name == target);
+            let Some(leader) = new_primary else {
                 bail!(
                     "the switchover to {target} was rejected; see `kubectl describe pds {name}` for the reason"
                 );
             };
-            Ok(switched(
+            Ok(render_switchover(
                 &store,
                 leader.term,
                 &target,
-                before.map(|b| b.0).as_deref(),
+                old_primary.map(|b| b.0).as_deref(),
             ))
         }
     }
 }
 
 /// Renders the result of a switchover, including how long writes were paused.
-fn switched(store: &PrivacyDataStore, term: i64, target: &str, before: Option<&str>) -> String {
+fn render_switchover(store: &PrivacyDataStore, term: i64, target: &str, old_primary: Option<&str>) -> String {
     let mut out = format!("{target} is now the primary (term {term})");
-    if let Some(before) = before {
-        let _ = write!(out, ", replacing {before}");
+    if let Some(old_primary) = old_primary {
+        let _ = write!(out, ", replacing {old_primary}");
     }
-    let last = store.status.as_ref().and_then(|s| s.last_failover.as_ref());
-    if let Some(last) = last.filter(|l| l.term == term)
-        && let (Some(from), Some(to)) = (&last.detected_at, &last.promoted_at)
+    let failover = store.status.as_ref().and_then(|s| s.last_failover.as_ref());
+    if let Some(failover) = failover.filter(|l| l.term == term)
+        && let (Some(from), Some(to)) = (&failover.detected_at, &failover.promoted_at)
     {
-        let took = to.0.duration_since(from.0).as_millis();
-        let _ = write!(out, "; writes were paused for about {took} ms");
+        let paused_millis = to.0.duration_since(from.0).as_millis();
+        let _ = write!(out, "; writes were paused for about {paused_millis} ms");
     }
     out.push('\n');
     out
 }
 
 /// Parses an LSN such as "16/B374D848".
-fn position(text: &str) -> Option<u64> {
+fn parse_lsn(text: &str) -> Option<u64> {
     let (high, low) = text.split_once('/')?;
-    let part = |s: &str| u32::from_str_radix(s, 16).ok().map(u64::from);
-    Some((part(high)? << 32) | part(low)?)
+    let parse_hex = |s: &str| u32::from_str_radix(s, 16).ok().map(u64::from);
+    Some((parse_hex(high)? << 32) | parse_hex(low)?)
 }
 
 /// Lists the LSN of each instance and the WAL that promoting `target` would discard.
-fn losses(seen: &[(String, Result<Status, String>)], target: &str) -> String {
-    let at = |status: &Status| status.position.as_deref().and_then(position);
-    let own = seen
+fn describe_data_loss(statuses: &[(String, Result<Status, String>)], target: &str) -> String {
+    let status_lsn = |status: &Status| status.position.as_deref().and_then(parse_lsn);
+    let target_lsn = statuses
         .iter()
         .find(|(name, _)| name == target)
         .and_then(|(_, s)| s.as_ref().ok())
-        .and_then(at);
+        .and_then(status_lsn);
     let mut out = String::new();
-    for (name, status) in seen {
-        let words = match status {
-            Err(why) => {
-                format!("unknown ({why}): any commits that only this instance has will be lost")
+    for (name, status) in statuses {
+        let description = match status {
+            Err(error) => {
+                format!("unknown ({error}): any commits that only this instance has will be lost")
             }
-            Ok(status) => match (at(status), own) {
+            Ok(status) => match (status_lsn(status), target_lsn) {
                 (None, _) => {
                     "no LSN reported: any commits that only this instance has will be lost"
                         .to_owned()
                 }
-                (Some(there), Some(own)) if there > own => format!(
+                (Some(lsn), Some(target_lsn)) if lsn > target_lsn => format!(
                     "{}: {} bytes of WAL ahead of {target}; this WAL will be lost",
                     status.position.as_deref().unwrap_or_default(),
-                    there - own
+                    lsn - target_lsn
                 ),
                 (Some(_), _) => status.position.clone().unwrap_or_default(),
             },
         };
-        let _ = writeln!(out, "  {name:<20} {words}");
+        let _ = writeln!(out, "  {name:<20} {description}");
     }
     out
 }
 
 /// Returns the instance with the highest LSN among those that responded, are eligible as primary
 /// and are not fenced.
-fn furthest(store: &PrivacyDataStore, seen: &[(String, Result<Status, String>)]) -> Option<String> {
-    seen.iter()
+fn most_advanced_instance(store: &PrivacyDataStore, statuses: &[(String, Result<Status, String>)]) -> Option<String> {
+    statuses.iter()
         .filter(|(name, _)| {
-            let entry = entries(store).iter().find(|e| e.name == *name);
-            entry.is_some_and(|e| e.may_be_primary == Some(true)) && !is_fenced(store, name)
+            let instance_status = instances(store).iter().find(|e| e.name == *name);
+            instance_status.is_some_and(|e| e.may_be_primary == Some(true)) && !is_fenced(store, name)
         })
         .filter_map(|(name, status)| {
-            let at = status
+            let lsn = status
                 .as_ref()
                 .ok()?
                 .position
                 .as_deref()
-                .and_then(position)?;
-            Some((at, std::cmp::Reverse(name)))
+                .and_then(parse_lsn)?;
+            Some((lsn, std::cmp::Reverse(name)))
         })
         .max()
         .map(|(_, name)| name.0.clone())
 }
 
-async fn accept_loss(
+async fn force_promote(
     client: Client,
     namespace: &str,
     store: PrivacyDataStore,
-    args: Promote,
+    args: PromoteArgs,
 ) -> anyhow::Result<String> {
     let name = store.name_any();
-    if store.status.as_ref().is_some_and(serves) {
+    if store.status.as_ref().is_some_and(has_serving_primary) {
         let primary = primary::current(&store).map(|l| l.name.to_owned());
         bail!(
             "primary {} is available, so a forced promotion is not needed; run the command without --accept-data-loss",
             primary.unwrap_or_default()
         );
     }
-    let mut seen = Vec::new();
-    for entry in entries(&store) {
-        seen.push((
-            entry.name.clone(),
-            ask(&client, namespace, &entry.name).await,
+    let mut statuses = Vec::new();
+    for instance_status in instances(&store) {
+        statuses.push((
+            instance_status.name.clone(),
+            fetch_pod_status(&client, namespace, &instance_status.name).await,
         ));
     }
     let target = match args.instance {
         Some(target) => target,
-        None => furthest(&store, &seen).context(
+        None => most_advanced_instance(&store, &statuses).context(
             "no eligible instance reported its WAL position; specify the instance to promote",
         )?,
     };
-    let Some(entry) = entries(&store).iter().find(|e| e.name == target) else {
+    let Some(instance_status) = instances(&store).iter().find(|e| e.name == target) else {
         bail!("cannot promote {target}: the store has no instance with this name");
     };
-    if entry.may_be_primary != Some(true) {
+    if instance_status.may_be_primary != Some(true) {
         bail!(
             "cannot promote {target}: the residency policy does not permit a primary in its region, even with --accept-data-loss"
         );
     }
-    let answer = seen.iter().find(|(n, _)| *n == target);
-    let term = answer
+    let target_status = statuses.iter().find(|(n, _)| *n == target);
+    let term = target_status
         .and_then(|(_, s)| s.as_ref().ok()?.term)
-        .or(entry.term)
+        .or(instance_status.term)
         .with_context(|| {
             format!("cannot promote {target}: the instance has not reported its current term")
         })?;
     let mut out = format!(
         "A forced promotion makes {target} (term {term}) the primary, using only the WAL that it has. WAL position of each instance:\n{}",
-        losses(&seen, &target)
+        describe_data_loss(&statuses, &target)
     );
     out.push_str("Commits that were acknowledged to applications may be lost permanently.\n");
     if !args.yes {
@@ -315,24 +315,24 @@ async fn accept_loss(
     }
     let api: Api<PrivacyDataStore> = Api::namespaced(client, namespace);
     let value = format!("{target}@{term}");
-    set(&api, store, labels::ACCEPT_DATA_LOSS, |_| {
+    set_annotation(&api, store, labels::ACCEPT_DATA_LOSS, |_| {
         Some(value.clone())
     })
     .await?;
-    let over = move |store: Option<&PrivacyDataStore>| {
+    let is_done = move |store: Option<&PrivacyDataStore>| {
         store.is_none_or(|s| primary::current(s).is_some_and(|l| l.term > term))
     };
-    match tokio::time::timeout(PATIENCE, await_condition(api, &name, over)).await {
+    match tokio::time::timeout(WAIT_TIMEOUT, await_condition(api, &name, is_done)).await {
         Err(_) => {
             print!("{out}");
             bail!(
                 "timed out after {}s waiting for {target} to become primary; check `kubectl domicile explain {name}` and the instance's \
                  logs. The request stays pending for 10 minutes",
-                PATIENCE.as_secs()
+                WAIT_TIMEOUT.as_secs()
             )
         }
-        Ok(seen) => {
-            let store = seen
+        Ok(statuses) => {
+            let store = statuses
                 .context(
                     "the promotion was requested, but watching the store for the result failed",
                 )?
@@ -351,20 +351,20 @@ async fn accept_loss(
 
 /// Returns the value of the fence annotation with `instance` added or removed, or `None` if it
 /// becomes empty.
-fn fences(present: Option<&str>, instance: &str, on: bool) -> Option<String> {
-    let mut names: BTreeSet<&str> = present
+fn updated_fence_list(current: Option<&str>, instance: &str, should_fence: bool) -> Option<String> {
+    let mut names: BTreeSet<&str> = current
         .unwrap_or_default()
         .split(',')
         .map(str::trim)
         .filter(|n| !n.is_empty())
         .collect();
-    if on {
+    if should_fence {
         names.insert(instance);
     } else {
         names.remove(instance);
     }
-    let all: Vec<&str> = names.into_iter().collect();
-    (!all.is_empty()).then(|| all.join(","))
+    let sorted: Vec<&str> = names.into_iter().collect();
+    (!sorted.is_empty()).then(|| sorted.join(","))
 }
 
 /// Fences or unfences an instance, and waits until the store's status confirms it.
@@ -373,35 +373,35 @@ pub async fn fence(
     namespace: &str,
     name: &str,
     instance: &str,
-    on: bool,
+    should_fence: bool,
 ) -> anyhow::Result<String> {
-    let store = get(&client, namespace, name).await?;
-    if on && entries(&store).iter().all(|e| e.name != instance) {
-        let all: Vec<&str> = entries(&store).iter().map(|e| e.name.as_str()).collect();
+    let store = get_store(&client, namespace, name).await?;
+    if should_fence && instances(&store).iter().all(|e| e.name != instance) {
+        let names: Vec<&str> = instances(&store).iter().map(|e| e.name.as_str()).collect();
         bail!(
             "store {name} has no instance {instance}; its instances are: {}",
-            all.join(", ")
+            names.join(", ")
         );
     }
     let api: Api<PrivacyDataStore> = Api::namespaced(client, namespace);
-    let now = set(&api, store, labels::FENCE, |s| {
-        fences(
+    let updated = set_annotation(&api, store, labels::FENCE, |s| {
+        updated_fence_list(
             s.annotations().get(labels::FENCE).map(String::as_str),
             instance,
-            on,
+            should_fence,
         )
     })
     .await?;
-    let wanted = instance.to_owned();
-    let over = move |store: Option<&PrivacyDataStore>| {
+    let instance_name = instance.to_owned();
+    let is_done = move |store: Option<&PrivacyDataStore>| {
         store.is_none_or(|s| {
-            let entry = entries(s).iter().find(|e| e.name == wanted);
-            entry.is_some_and(|e| e.fenced == Some(true)) == on
+            let instance_status = instances(s).iter().find(|e| e.name == instance_name);
+            instance_status.is_some_and(|e| e.fenced == Some(true)) == should_fence
         })
     };
-    let done = tokio::time::timeout(PATIENCE, await_condition(api, name, over)).await;
-    match done {
-        Ok(Ok(_)) if on => Ok(format!(
+    let result = tokio::time::timeout(WAIT_TIMEOUT, await_condition(api, name, is_done)).await;
+    match result {
+        Ok(Ok(_)) if should_fence => Ok(format!(
             "{instance} is fenced: PostgreSQL is stopped, and the instance cannot be promoted until you run `kubectl domicile unfence \
              {name} {instance}`\n"
         )),
@@ -414,12 +414,12 @@ pub async fn fence(
         Err(_) => bail!(
             "timed out after {}s waiting for {instance} to confirm the change; the annotation {} remains set to {:?}. Current state of \
              the store:\n\n{}",
-            PATIENCE.as_secs(),
+            WAIT_TIMEOUT.as_secs(),
             labels::FENCE,
-            now.annotations()
+            updated.annotations()
                 .get(labels::FENCE)
                 .map_or("", String::as_str),
-            explain::render(&now)
+            explain::render(&updated)
         ),
     }
 }
@@ -429,7 +429,7 @@ mod tests {
     use super::*;
 
     fn store() -> PrivacyDataStore {
-        let instance = |n: u32, region: &str, role: &str, may: bool| json!({ "name": format!("s-{n}"), "region": region, "role": role, "ready": true, "term": 4, "mayBePrimary": may });
+        let instance = |n: u32, region: &str, role: &str, may_be_primary: bool| json!({ "name": format!("s-{n}"), "region": region, "role": role, "ready": true, "term": 4, "mayBePrimary": may_be_primary });
         serde_json::from_value(json!({
             "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore", "metadata": { "name": "s" },
             "spec": { "residencyPolicyRef": { "name": "p" }, "placement": [], "storage": { "size": "1Gi" } },
@@ -474,7 +474,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_unconfirmed_fence_is_an_error() {
+    async fn unconfirmed_fence_is_an_error() {
         for (can_list, expected) in [
             (true, "timed out after"),
             (false, "watching store s for the result failed"),
@@ -487,45 +487,45 @@ mod tests {
     }
 
     #[test]
-    fn fences_are_a_set() {
-        assert_eq!(fences(None, "a", true).as_deref(), Some("a"));
-        assert_eq!(fences(Some(" b ,a"), "c", true).as_deref(), Some("a,b,c"));
-        assert_eq!(fences(Some("a,b"), "a", true).as_deref(), Some("a,b"));
-        assert_eq!(fences(Some("a,b"), "a", false).as_deref(), Some("b"));
-        assert_eq!(fences(Some("a"), "a", false), None);
+    fn fence_list_is_sorted_and_deduplicated() {
+        assert_eq!(updated_fence_list(None, "a", true).as_deref(), Some("a"));
+        assert_eq!(updated_fence_list(Some(" b ,a"), "c", true).as_deref(), Some("a,b,c"));
+        assert_eq!(updated_fence_list(Some("a,b"), "a", true).as_deref(), Some("a,b"));
+        assert_eq!(updated_fence_list(Some("a,b"), "a", false).as_deref(), Some("b"));
+        assert_eq!(updated_fence_list(Some("a"), "a", false), None);
     }
 
     #[test]
-    fn what_is_lost_is_named() {
-        let status = |at: &str| {
+    fn forced_promotion_reports_lost_wal() {
+        let status = |lsn: &str| {
             Ok(Status {
-                position: Some(at.into()),
+                position: Some(lsn.into()),
                 ..Status::default()
             })
         };
-        let seen = vec![
+        let statuses = vec![
             ("s-1".to_owned(), status("1/10")),
             ("s-2".to_owned(), Err("timed out".to_owned())),
             ("s-3".to_owned(), status("1/0")),
             ("s-4".to_owned(), status("2/0")),
         ];
         assert_eq!(
-            furthest(&store(), &seen).as_deref(),
+            most_advanced_instance(&store(), &statuses).as_deref(),
             Some("s-1"),
             "s-4 is not eligible as primary"
         );
-        let said = losses(&seen, "s-3");
+        let output = describe_data_loss(&statuses, "s-3");
         assert!(
-            said.contains("1/10: 16 bytes of WAL ahead of s-3"),
-            "{said}"
+            output.contains("1/10: 16 bytes of WAL ahead of s-3"),
+            "{output}"
         );
         assert!(
-            said.contains(
+            output.contains(
                 "unknown (timed out): any commits that only this instance has will be lost"
             ),
-            "{said}"
+            "{output}"
         );
-        assert_eq!(position("16/B374D848"), Some(0x0016_B374_D848));
-        assert_eq!(position("x"), None);
+        assert_eq!(parse_lsn("16/B374D848"), Some(0x0016_B374_D848));
+        assert_eq!(parse_lsn("x"), None);
     }
 }

@@ -12,7 +12,7 @@ use anyhow::{Context as _, bail};
 use kube::Client;
 
 use super::ClusterArgs;
-use super::status::get;
+use super::status::get_store;
 use domicile_api::PrivacyDataStore;
 use domicile_api::names::{SUPERUSER, paths};
 use domicile_operator::store::{elsewhere, primary};
@@ -20,7 +20,7 @@ use domicile_operator::store::{elsewhere, primary};
 /// What `psql` is told.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[group(id = "psql-options")]
-pub struct Psql {
+pub struct PsqlArgs {
     /// Connect as the PostgreSQL superuser. By default, the session uses the role that owns the application database, so that new
     /// objects belong to the application.
     #[arg(long)]
@@ -41,36 +41,36 @@ pub async fn run(
     client: Client,
     namespace: &str,
     name: &str,
-    args: Psql,
+    args: PsqlArgs,
     cluster: &ClusterArgs,
 ) -> anyhow::Result<()> {
-    let store = get(&client, namespace, name).await?;
-    let terminal = std::io::IsTerminal::is_terminal(&std::io::stdin());
-    let arguments = arguments(&store, namespace, &args, cluster, terminal)?;
+    let store = get_store(&client, namespace, name).await?;
+    let is_terminal = std::io::IsTerminal::is_terminal(&std::io::stdin());
+    let arguments = kubectl_exec_args(&store, namespace, &args, cluster, is_terminal)?;
     let error = Command::new("kubectl").args(arguments).exec();
     Err(error).context("failed to run `kubectl exec`; check that kubectl is on your PATH")
 }
 
 /// Returns the instance to connect to: `requested` if it is given, otherwise the primary.
-pub(super) fn instance(store: &PrivacyDataStore, named: Option<&str>) -> anyhow::Result<String> {
+pub(super) fn select_instance(store: &PrivacyDataStore, requested: Option<&str>) -> anyhow::Result<String> {
     let primary = primary::current(store).map(|l| l.name);
-    if let (None, Some(far)) = (
-        named,
+    if let (None, Some(remote)) = (
+        requested,
         primary.and_then(|name| elsewhere::remote_status(store, name)),
     ) {
         bail!(
             "primary {} is in another Kubernetes cluster; use that cluster's context, or select a local standby with --instance",
-            far.name
+            remote.name
         );
     }
-    named.or(primary).map(str::to_owned).context(
+    requested.or(primary).map(str::to_owned).context(
         "the store has no primary yet; check `kubectl domicile status`, or select an instance with --instance",
     )
 }
 
 /// Returns an `env` command that points psql at the local socket as the superuser. Using
 /// environment variables lets psql flags override single settings: `-d` changes only the database.
-pub(super) fn environment(database: &str) -> [String; 4] {
+pub(super) fn psql_env(database: &str) -> [String; 4] {
     [
         "env".to_owned(),
         format!("PGHOST={}", paths::RUN),
@@ -79,37 +79,37 @@ pub(super) fn environment(database: &str) -> [String; 4] {
     ]
 }
 
-fn arguments(
+fn kubectl_exec_args(
     store: &PrivacyDataStore,
     namespace: &str,
-    args: &Psql,
+    args: &PsqlArgs,
     cluster: &ClusterArgs,
-    terminal: bool,
+    is_terminal: bool,
 ) -> anyhow::Result<Vec<String>> {
-    let pod = instance(store, args.instance.as_deref())?;
-    let mut all = cluster.of_kubectl();
-    all.push(format!("--namespace={namespace}"));
-    all.extend(["exec", "--stdin"].map(str::to_owned));
-    if terminal {
-        all.push("--tty".to_owned());
+    let pod = select_instance(store, args.instance.as_deref())?;
+    let mut argv = cluster.kubectl_flags();
+    argv.push(format!("--namespace={namespace}"));
+    argv.extend(["exec", "--stdin"].map(str::to_owned));
+    if is_terminal {
+        argv.push("--tty".to_owned());
     }
     let database = &store.spec.database;
-    let wanted = args.database.as_ref().unwrap_or(&database.name);
-    all.extend([pod, "--container=postgres".to_owned(), "--".to_owned()]);
-    all.extend(environment(wanted));
+    let database_name = args.database.as_ref().unwrap_or(&database.name);
+    argv.extend([pod, "--container=postgres".to_owned(), "--".to_owned()]);
+    argv.extend(psql_env(database_name));
     if !args.admin {
         // Role names contain only letters, digits and `_`, so no quoting is needed.
         let mut declared = store.spec.databases.iter();
         let owner = declared
-            .find(|d| d.name == *wanted)
+            .find(|d| d.name == *database_name)
             .and_then(|d| d.owner.as_ref());
         let owner = owner.unwrap_or(&database.owner);
-        all.push(format!("PGOPTIONS=-c role={owner}"));
+        argv.push(format!("PGOPTIONS=-c role={owner}"));
     }
     // Statements can contain personal data, and psql would keep its history on the volume.
-    all.extend(["psql", "--set=HISTFILE=/dev/null"].map(str::to_owned));
-    all.extend(args.arguments.iter().cloned());
-    Ok(all)
+    argv.extend(["psql", "--set=HISTFILE=/dev/null"].map(str::to_owned));
+    argv.extend(args.arguments.iter().cloned());
+    Ok(argv)
 }
 
 #[cfg(test)]
@@ -129,13 +129,13 @@ mod tests {
     }
 
     #[test]
-    fn one_is_the_application_on_the_primary_unless_one_says_otherwise() {
+    fn defaults_to_database_owner_on_primary() {
         let store = store(&json!({ "primary": "books-2", "term": 3 }));
-        let said = |args: Psql, cluster: ClusterArgs, terminal| {
-            arguments(&store, "shelf", &args, &cluster, terminal).unwrap()
+        let argv = |args: PsqlArgs, cluster: ClusterArgs, is_terminal| {
+            kubectl_exec_args(&store, "shelf", &args, &cluster, is_terminal).unwrap()
         };
         assert_eq!(
-            said(Psql::default(), ClusterArgs::default(), true),
+            argv(PsqlArgs::default(), ClusterArgs::default(), true),
             [
                 "--namespace=shelf",
                 "exec",
@@ -153,13 +153,13 @@ mod tests {
                 "--set=HISTFILE=/dev/null",
             ]
         );
-        let fees = Psql {
+        let fees = PsqlArgs {
             database: Some("fees".into()),
-            ..Psql::default()
+            ..PsqlArgs::default()
         };
-        let fees = said(fees, ClusterArgs::default(), false);
+        let fees = argv(fees, ClusterArgs::default(), false);
         assert!(fees.contains(&"PGOPTIONS=-c role=desk".to_owned()));
-        let other = Psql {
+        let overridden = PsqlArgs {
             admin: true,
             database: Some("it's".into()),
             instance: Some("books-1".into()),
@@ -170,18 +170,18 @@ mod tests {
             kubeconfig: Some("/k".into()),
             ..ClusterArgs::default()
         };
-        let said = said(other, cluster, false);
-        assert_eq!(said[..2], ["--context=test", "--kubeconfig=/k"]);
-        assert!(said.contains(&"books-1".to_owned()) && !said.contains(&"--tty".to_owned()));
-        assert!(said.contains(&"PGDATABASE=it's".to_owned()));
-        assert!(!said.iter().any(|a| a.starts_with("PGOPTIONS")));
-        assert_eq!(said[said.len() - 2..], ["-c", "select 1"]);
+        let argv = argv(overridden, cluster, false);
+        assert_eq!(argv[..2], ["--context=test", "--kubeconfig=/k"]);
+        assert!(argv.contains(&"books-1".to_owned()) && !argv.contains(&"--tty".to_owned()));
+        assert!(argv.contains(&"PGDATABASE=it's".to_owned()));
+        assert!(!argv.iter().any(|a| a.starts_with("PGOPTIONS")));
+        assert_eq!(argv[argv.len() - 2..], ["-c", "select 1"]);
     }
 
     #[test]
-    fn without_a_primary_one_is_told() {
-        let (args, cluster) = (Psql::default(), ClusterArgs::default());
-        let error = arguments(&store(&json!({})), "shelf", &args, &cluster, true).unwrap_err();
+    fn fails_without_primary() {
+        let (args, cluster) = (PsqlArgs::default(), ClusterArgs::default());
+        let error = kubectl_exec_args(&store(&json!({})), "shelf", &args, &cluster, true).unwrap_err();
         assert!(
             error.to_string().contains("the store has no primary yet"),
             "{error}"

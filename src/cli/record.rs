@@ -11,49 +11,49 @@ use anyhow::Context as _;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::attest::{key_origin, limits};
+use super::attest::{key_origin, render_caveats};
 use super::output::OutputFormat;
 use domicile_rules::record::check::{AuditLogVerifier, VerifiedAuditLog};
 use domicile_rules::record::file::FORMAT;
 use domicile_rules::residency::attestation::chain::{ChainError, TrustAnchors};
 
 /// Returns whether the start of the file identifies it as an audit log.
-pub(super) fn is_one(file: &Path) -> std::io::Result<bool> {
-    let mut begin = Vec::new();
-    File::open(file)?.take(100).read_to_end(&mut begin)?;
-    Ok(String::from_utf8_lossy(&begin).contains(FORMAT))
+pub(super) fn is_audit_log(file: &Path) -> std::io::Result<bool> {
+    let mut prefix = Vec::new();
+    File::open(file)?.take(100).read_to_end(&mut prefix)?;
+    Ok(String::from_utf8_lossy(&prefix).contains(FORMAT))
 }
 
 /// Verifies an audit log and renders the result. Fails at the first check that does not pass.
 pub(super) fn verify(
     file: &Path,
-    known: &TrustAnchors,
+    anchors: &TrustAnchors,
     format: OutputFormat,
 ) -> anyhow::Result<String> {
-    let checked = check(file, known, Timestamp::now());
-    let checked = checked.with_context(|| format!("verification of {} FAILED", file.display()))?;
+    let verified = verify_entries(file, anchors, Timestamp::now());
+    let verified = verified.with_context(|| format!("verification of {} FAILED", file.display()))?;
     Ok(format.render(
-        || summary(file, &checked, known) + &limits(known),
-        || to_json(file, &checked, known),
+        || render_verification(file, &verified, anchors) + &render_caveats(anchors),
+        || to_json(file, &verified, anchors),
     ))
 }
 
-fn check(file: &Path, known: &TrustAnchors, now: Timestamp) -> anyhow::Result<VerifiedAuditLog> {
+fn verify_entries(file: &Path, anchors: &TrustAnchors, now: Timestamp) -> anyhow::Result<VerifiedAuditLog> {
     let mut lines = BufReader::new(File::open(file)?).lines();
-    let first = lines.next().transpose()?;
-    let mut check = AuditLogVerifier::from_header(&first.unwrap_or_default(), known)?;
+    let header = lines.next().transpose()?;
+    let mut verifier = AuditLogVerifier::from_header(&header.unwrap_or_default(), anchors)?;
     for line in lines {
-        check.push_line(&line.map_err(|_| {
+        verifier.push_line(&line.map_err(|_| {
             ChainError::File("the file contains a line that is not valid UTF-8".into())
         })?)?;
     }
-    Ok(check.finish(now)?)
+    Ok(verifier.finish(now)?)
 }
 
 /// Renders the result of a successful verification, including the key and hash that it relies on.
-fn summary(file: &Path, checked: &VerifiedAuditLog, known: &TrustAnchors) -> String {
+fn render_verification(file: &Path, verified: &VerifiedAuditLog, anchors: &TrustAnchors) -> String {
     let mut out = String::new();
-    let signed = &checked.checkpoint;
+    let signed = &verified.checkpoint;
     let _ = writeln!(
         out,
         "{}: verified the audit log of workflow {}/{}",
@@ -61,17 +61,17 @@ fn summary(file: &Path, checked: &VerifiedAuditLog, known: &TrustAnchors) -> Str
         signed.namespace,
         signed.workflow
     );
-    let (first, last) = checked.time_range;
+    let (first, last) = verified.time_range;
     let _ = writeln!(
         out,
         "  entries   1 to {}, {first} to {last}",
-        checked.entries
+        verified.entries
     );
-    if checked.purged > 0 {
+    if verified.purged > 0 {
         let _ = writeln!(
             out,
             "  expired   the contents of {} entries were deleted (retention: {} months)",
-            checked.purged, signed.retention_months
+            verified.purged, signed.retention_months
         );
     }
     let _ = writeln!(
@@ -79,15 +79,15 @@ fn summary(file: &Path, checked: &VerifiedAuditLog, known: &TrustAnchors) -> Str
         "  signed    up to entry {}, at {}{}",
         signed.number,
         signed.signed_at,
-        match checked.entries.saturating_sub(signed.number) {
+        match verified.entries.saturating_sub(signed.number) {
             0 => String::new(),
             newer => format!(
                 "; {newer} newer entries are not signed yet, so changes to them cannot be detected"
             ),
         }
     );
-    let (_, how) = key_origin(!known.keys.is_empty(), true);
-    let _ = writeln!(out, "  key       {}: {how}", checked.key_id);
+    let (_, origin) = key_origin(!anchors.keys.is_empty(), true);
+    let _ = writeln!(out, "  key       {}: {origin}", verified.key_id);
     for loss in &signed.losses {
         let _ = writeln!(
             out,
@@ -103,27 +103,27 @@ fn summary(file: &Path, checked: &VerifiedAuditLog, known: &TrustAnchors) -> Str
     out
 }
 
-fn to_json(file: &Path, checked: &VerifiedAuditLog, known: &TrustAnchors) -> Value {
-    let signed = &checked.checkpoint;
+fn to_json(file: &Path, verified: &VerifiedAuditLog, anchors: &TrustAnchors) -> Value {
+    let signed = &verified.checkpoint;
     let losses = signed.losses.iter();
     let losses = losses.map(|loss| json!({ "entry": loss.number, "signedAt": loss.signed_at, "continuedFrom": loss.resumed_at }));
     let losses: Vec<Value> = losses.collect();
-    let (first, last) = checked.time_range;
+    let (first, last) = verified.time_range;
     json!({
         "file": file.to_string_lossy(),
         "kind": "auditLog",
         "verified": true,
         "namespace": signed.namespace,
         "workflow": signed.workflow,
-        "entries": checked.entries,
+        "entries": verified.entries,
         "firstEntryAt": first,
         "lastEntryAt": last,
-        "expiredEntries": checked.purged,
+        "expiredEntries": verified.purged,
         "retentionMonths": signed.retention_months,
         "signedEntries": signed.number,
         "signedAt": signed.signed_at,
-        "keys": [checked.key_id],
-        "keysTrusted": !known.keys.is_empty(),
+        "keys": [verified.key_id],
+        "keysTrusted": !anchors.keys.is_empty(),
         "losses": losses,
         "head": signed.hash,
     })
@@ -134,16 +134,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_of_this_release_holds_for_good() {
+    fn verifies_audit_log_from_first_release() {
         let file = concat!(
             env!("CARGO_MANIFEST_DIR"),
             "/src/cli/testdata/record-0.1.0.jsonl"
         );
-        let known = TrustAnchors::default();
-        assert!(is_one(Path::new(file)).unwrap());
+        let anchors = TrustAnchors::default();
+        assert!(is_audit_log(Path::new(file)).unwrap());
         let now = "2026-12-24T12:00:00Z".parse().unwrap();
-        let checked = check(Path::new(file), &known, now).unwrap();
-        let document = to_json(Path::new("r"), &checked, &known);
+        let verified = verify_entries(Path::new(file), &anchors, now).unwrap();
+        let document = to_json(Path::new("r"), &verified, &anchors);
         assert_eq!(
             (&document["kind"], &document["workflow"]),
             (&json!("auditLog"), &json!("w"))
@@ -159,14 +159,14 @@ mod tests {
                 .parse::<Timestamp>()
                 .is_ok()
         );
-        let said = summary(Path::new("r"), &checked, &known);
+        let output = render_verification(Path::new("r"), &verified, &anchors);
         assert!(
-            said.starts_with("r: verified the audit log of workflow records/w\n"),
-            "{said}"
+            output.starts_with("r: verified the audit log of workflow records/w\n"),
+            "{output}"
         );
         assert!(
-            said.contains("  signed    up to entry 2, at 2026-12-24T"),
-            "{said}"
+            output.contains("  signed    up to entry 2, at 2026-12-24T"),
+            "{output}"
         );
     }
 }

@@ -31,17 +31,17 @@ use super::output::OutputFormat;
 use domicile_api::rights_workflow::RightsWorkflow;
 use domicile_api::{conditions, labels, names};
 use domicile_rights::gateway::answers::{Request, Tally};
-pub(super) use one::deadline;
+pub(super) use one::format_deadline;
 pub use one::render;
 
 /// Timeout for fetching the counts from one gateway pod.
-const ASK: Duration = Duration::from_secs(3);
+const GATEWAY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of workflows whose gateways are queried concurrently.
-const AT_ONCE: usize = 8;
+const MAX_CONCURRENT_QUERIES: usize = 8;
 
 /// A workflow and its request counts.
 #[derive(Debug)]
-pub struct Picture {
+pub struct RequestsSnapshot {
     pub workflow: RightsWorkflow,
     /// The counts from a gateway, or the error if no gateway responded.
     pub counts: Result<Tally, String>,
@@ -54,26 +54,26 @@ pub async fn run(
     name: &str,
     format: OutputFormat,
 ) -> anyhow::Result<String> {
-    let workflow = get(&client, namespace, name).await?;
-    let counts = count(&client, namespace, name).await;
-    let picture = Picture { workflow, counts };
+    let workflow = get_workflow(&client, namespace, name).await?;
+    let counts = fetch_counts(&client, namespace, name).await;
+    let snapshot = RequestsSnapshot { workflow, counts };
     Ok(format.render(
-        || render(&picture, Timestamp::now()),
-        || json::workflow(&picture),
+        || render(&snapshot, Timestamp::now()),
+        || json::workflow(&snapshot),
     ))
 }
 
 /// Fetches one request and renders its evidence. With `save`, downloads the request's export to
 /// that file instead.
-pub async fn prove(
+pub async fn show_request(
     gateway: &GatewaySession,
     request: Uuid,
     save: Option<&Path>,
     format: OutputFormat,
 ) -> anyhow::Result<String> {
     let path = format!("/v1/requests/{request}");
-    let read = async {
-        let response = gateway.ask(Method::GET, &path).await?;
+    let fetch_request = async {
+        let response = gateway.call(Method::GET, &path).await?;
         response
             .json::<Request>()
             .await
@@ -81,15 +81,15 @@ pub async fn prove(
             .context("failed to parse the gateway's response; use the kubectl-domicile version that matches the gateway")
     };
     let Some(file) = save else {
-        let request = read.await?;
+        let request = fetch_request.await?;
         return Ok(format.render(
             || proof::render(&request, Timestamp::now()),
             || json::request(&request),
         ));
     };
     // An account may have the verb `fetch` without `get`, so a failed read does not prevent the download.
-    let request = read.await;
-    let bytes = copy::fetch(gateway, &format!("{path}/archive"), file).await?;
+    let request = fetch_request.await;
+    let bytes = copy::save_to_file(gateway, &format!("{path}/archive"), file).await?;
     let text = || {
         let warnings = match &request {
             Ok(request) => proof::secret_warnings(request),
@@ -106,27 +106,27 @@ pub async fn prove(
 
 /// Downloads the workflow's audit log to `file`. The session's ServiceAccount must be allowed to
 /// read the audit log.
-pub async fn save_record(
+pub async fn save_audit_log(
     gateway: &GatewaySession,
     file: &Path,
     format: OutputFormat,
 ) -> anyhow::Result<String> {
-    let bytes = copy::fetch(gateway, "/v1/record", file).await?;
-    let place = file.display();
+    let bytes = copy::save_to_file(gateway, "/v1/record", file).await?;
+    let path = file.display();
     Ok(format.render(
-        || format!("Saved the audit log to {place} ({bytes} bytes). To verify it, run `kubectl domicile verify {place}`\n"),
+        || format!("Saved the audit log to {path} ({bytes} bytes). To verify it, run `kubectl domicile verify {path}`\n"),
         || json::saved_file(file, bytes),
     ))
 }
 
 /// Fetches a workflow. If it does not exist, the error explains how to list workflows.
-pub(super) async fn get(
+pub(super) async fn get_workflow(
     client: &Client,
     namespace: &str,
     name: &str,
 ) -> anyhow::Result<RightsWorkflow> {
     let workflows: Api<RightsWorkflow> = Api::namespaced(client.clone(), namespace);
-    let Some(workflow) = errors::find(&workflows, name).await? else {
+    let Some(workflow) = errors::get_optional(&workflows, name).await? else {
         anyhow::bail!(
             "RightsWorkflow {name} not found in namespace {namespace}; run `kubectl domicile requests -A` to list all workflows"
         );
@@ -144,27 +144,27 @@ pub async fn list(
         Some(namespace) => Api::namespaced(client.clone(), namespace),
         None => Api::all(client.clone()),
     };
-    let found = workflows.list(&ListParams::default()).await?;
-    let pictures: Vec<Picture> = stream::iter(found)
+    let listed = workflows.list(&ListParams::default()).await?;
+    let snapshots: Vec<RequestsSnapshot> = stream::iter(listed)
         .map(|workflow| {
             let client = client.clone();
             async move {
                 let namespace = workflow.namespace().unwrap_or_default();
-                let counts = count(&client, &namespace, &workflow.name_any()).await;
-                Picture { workflow, counts }
+                let counts = fetch_counts(&client, &namespace, &workflow.name_any()).await;
+                RequestsSnapshot { workflow, counts }
             }
         })
-        .buffered(AT_ONCE)
+        .buffered(MAX_CONCURRENT_QUERIES)
         .collect()
         .await;
     Ok(format.render(
-        || table::render(&pictures, namespace),
-        || json::list(&pictures),
+        || table::render(&snapshots, namespace),
+        || json::list(&snapshots),
     ))
 }
 
 /// Returns the counts from the first gateway pod that responds, or the last error.
-async fn count(client: &Client, namespace: &str, workflow: &str) -> Result<Tally, String> {
+async fn fetch_counts(client: &Client, namespace: &str, workflow: &str) -> Result<Tally, String> {
     let selector = format!(
         "{}={workflow},{}=gateway",
         labels::WORKFLOW,
@@ -174,18 +174,18 @@ async fn count(client: &Client, namespace: &str, workflow: &str) -> Result<Tally
     let pods = pods
         .list(&ListParams::default().labels(&selector))
         .await
-        .map_err(|e| errors::of(&e))?;
-    let mut why = "no gateway pod is running".to_owned();
+        .map_err(|e| errors::format_kube_error(&e))?;
+    let mut last_error = "no gateway pod is running".to_owned();
     for pod in pods {
-        match ask(client, namespace, &pod.name_any()).await {
-            Ok(tally) => return Ok(tally),
-            Err(e) => why = e,
+        match fetch_pod_counts(client, namespace, &pod.name_any()).await {
+            Ok(counts) => return Ok(counts),
+            Err(e) => last_error = e,
         }
     }
-    Err(why)
+    Err(last_error)
 }
 
-async fn ask(client: &Client, namespace: &str, pod: &str) -> Result<Tally, String> {
+async fn fetch_pod_counts(client: &Client, namespace: &str, pod: &str) -> Result<Tally, String> {
     let path = format!(
         "/api/v1/namespaces/{namespace}/pods/{pod}:{}/proxy/counts",
         names::HTTP_PORT
@@ -193,21 +193,21 @@ async fn ask(client: &Client, namespace: &str, pod: &str) -> Result<Tally, Strin
     let request = axum::http::Request::get(path)
         .body(Vec::new())
         .map_err(|e| e.to_string())?;
-    match tokio::time::timeout(ASK, client.request::<Tally>(request)).await {
-        Ok(Ok(tally)) => Ok(tally),
-        Ok(Err(error)) => Err(errors::of(&error)),
+    match tokio::time::timeout(GATEWAY_TIMEOUT, client.request::<Tally>(request)).await {
+        Ok(Ok(counts)) => Ok(counts),
+        Ok(Err(error)) => Err(errors::format_kube_error(&error)),
         Err(_) => Err(format!(
             "timed out after {}s waiting for a response from pod {pod}",
-            ASK.as_secs()
+            GATEWAY_TIMEOUT.as_secs()
         )),
     }
 }
 
 /// Returns the type, status and message of each unhealthy condition, most important first and
 /// without duplicate messages.
-fn troubles(workflow: &RightsWorkflow) -> Vec<(&str, &str, &str)> {
-    let all = workflow.status.as_ref().map_or(&[][..], |s| &s.conditions);
-    let first = [
+fn unhealthy_conditions(workflow: &RightsWorkflow) -> Vec<(&str, &str, &str)> {
+    let workflow_conditions = workflow.status.as_ref().map_or(&[][..], |s| &s.conditions);
+    let priority_order = [
         conditions::READY,
         conditions::STALLED,
         conditions::TARGETS_READY,
@@ -215,26 +215,26 @@ fn troubles(workflow: &RightsWorkflow) -> Vec<(&str, &str, &str)> {
         conditions::SCALED,
         conditions::BACKLOG_KNOWN,
     ];
-    let place = |kind: &str| first.iter().position(|f| *f == kind).unwrap_or(first.len());
-    let mut bad: Vec<_> = all
+    let priority = |kind: &str| priority_order.iter().position(|f| *f == kind).unwrap_or(priority_order.len());
+    let mut unhealthy: Vec<_> = workflow_conditions
         .iter()
         // `Ready` already reports that reconciliation is in progress.
         .filter(|c| c.type_ != conditions::RECONCILING)
         .filter(|c| (c.status == "True") == (c.type_ == conditions::STALLED))
         .collect();
-    bad.sort_by_key(|c| place(&c.type_));
-    let mut said: Vec<(&str, &str, &str)> = Vec::new();
-    for found in bad {
+    unhealthy.sort_by_key(|c| priority(&c.type_));
+    let mut unique: Vec<(&str, &str, &str)> = Vec::new();
+    for condition in unhealthy {
         // `Ready` can repeat the message of `TargetsReady`.
-        if !said.iter().any(|(_, _, message)| *message == found.message) {
-            said.push((&found.type_, &found.status, &found.message));
+        if !unique.iter().any(|(_, _, message)| *message == condition.message) {
+            unique.push((&condition.type_, &condition.status, &condition.message));
         }
     }
-    said
+    unique
 }
 
 /// Formats the absolute value of a duration in a single unit.
-fn far(duration: SignedDuration) -> String {
+fn format_duration(duration: SignedDuration) -> String {
     let (hours, minutes) = (duration.as_hours().abs(), duration.as_mins().abs());
     if hours >= 48 {
         format!("{} days", hours / 24)

@@ -18,35 +18,35 @@ use domicile_operator::store::shared_secret::{APP_PASSWORD_KEY, SEED_KEY, role_p
 
 /// Returns the Secret as YAML. If the store already references a shared Secret that exists, its
 /// contents are returned unchanged.
-pub async fn shared_secret(client: Client, namespace: &str, name: &str) -> anyhow::Result<String> {
+pub async fn run(client: Client, namespace: &str, name: &str) -> anyhow::Result<String> {
     let stores: Api<PrivacyDataStore> = Api::namespaced(client.clone(), namespace);
     let secrets: Api<Secret> = Api::namespaced(client, namespace);
     let store = stores.get_opt(name).await?;
-    let read = async |name: &str| -> anyhow::Result<Option<Secret>> {
-        let found = secrets.get_opt(name).await;
-        found.with_context(|| format!("failed to read Secret {name}"))
+    let get_secret = async |name: &str| -> anyhow::Result<Option<Secret>> {
+        let existing = secrets.get_opt(name).await;
+        existing.with_context(|| format!("failed to read Secret {name}"))
     };
-    let named = store
+    let secret_ref = store
         .as_ref()
         .and_then(|s| s.spec.shared_secret_ref.as_ref());
-    if let Some(named) = named
-        && let Some(found) = read(&named.name).await?
+    if let Some(secret_ref) = secret_ref
+        && let Some(existing) = get_secret(&secret_ref.name).await?
     {
-        return write(&named.name, texts(&found));
+        return render_secret(&secret_ref.name, decode_data(&existing));
     }
     let mut content = BTreeMap::from([(SEED_KEY.to_owned(), new_seed())]);
-    let authority = match read(&names::ca_secret(name)).await? {
-        Some(found) if store.is_some() => certificates::read_cert_key_pair(&found, keys::ACTIVE)?,
+    let ca = match get_secret(&names::ca_secret(name)).await? {
+        Some(existing) if store.is_some() => certificates::read_cert_key_pair(&existing, keys::ACTIVE)?,
         _ => certificates::generate_ca(name, namespace, Timestamp::now())?,
     };
-    content.insert(keys::ACTIVE.0.to_owned(), authority.certificate);
-    content.insert(keys::ACTIVE.1.to_owned(), authority.key);
+    content.insert(keys::ACTIVE.0.to_owned(), ca.certificate);
+    content.insert(keys::ACTIVE.1.to_owned(), ca.key);
     if let Some(store) = &store {
         let roles = store.spec.roles.iter();
         let roles = roles.map(|r| (role_password_key(&r.name), names::role_secret(name, &r.name)));
         let application = (APP_PASSWORD_KEY.to_owned(), names::app_secret(name));
         for (key, secret) in roles.chain([application]) {
-            let password = read(&secret)
+            let password = get_secret(&secret)
                 .await?
                 .map(|s| app_secret::read_password(&s, app_secret::PASSWORD_KEY));
             if let Some(password) = password.transpose().map_err(anyhow::Error::msg)?.flatten() {
@@ -54,18 +54,18 @@ pub async fn shared_secret(client: Client, namespace: &str, name: &str) -> anyho
             }
         }
     }
-    let named = named.map_or_else(|| format!("{name}-shared"), |named| named.name.clone());
-    write(&named, content)
+    let secret_ref = secret_ref.map_or_else(|| format!("{name}-shared"), |secret_ref| secret_ref.name.clone());
+    render_secret(&secret_ref, content)
 }
 
-fn texts(secret: &Secret) -> BTreeMap<String, String> {
+fn decode_data(secret: &Secret) -> BTreeMap<String, String> {
     let data = secret.data.iter().flatten();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     data.map(|(key, value)| (key.clone(), text(&value.0)))
         .collect()
 }
 
-fn write(name: &str, content: BTreeMap<String, String>) -> anyhow::Result<String> {
+fn render_secret(name: &str, content: BTreeMap<String, String>) -> anyhow::Result<String> {
     let secret = Secret {
         metadata: ObjectMeta {
             name: Some(name.to_owned()),

@@ -5,51 +5,51 @@
 //! statement.
 
 /// Replaces a literal, and marks truncation.
-const LEFT_OUT: char = '…';
+const ELLIPSIS: char = '…';
 
 /// Returns the statement on one line, without comments and literals, truncated after `max_chars`
 /// characters.
 #[must_use]
-pub fn shown(text: &str, most: usize) -> String {
-    let text = without_values(text);
-    match text.char_indices().nth(most) {
+pub fn redact_statement(text: &str, max_chars: usize) -> String {
+    let text = strip_literals_and_comments(text);
+    match text.char_indices().nth(max_chars) {
         Some((end, _)) => {
-            let kept = text.get(..end).unwrap_or_default();
-            format!("{}{LEFT_OUT}", kept.trim_end())
+            let prefix = text.get(..end).unwrap_or_default();
+            format!("{}{ELLIPSIS}", prefix.trim_end())
         }
         None => text,
     }
 }
 
-fn without_values(text: &str) -> String {
+fn strip_literals_and_comments(text: &str) -> String {
     let mut out = String::new();
     let mut rest = text;
     while let Some(c) = rest.chars().next() {
-        let in_name = out.ends_with(is_of_name);
+        let in_identifier = out.ends_with(is_identifier_char);
         let after = rest.get(c.len_utf8()..).unwrap_or_default();
         rest = if c.is_whitespace() {
-            space(&mut out);
+            push_space(&mut out);
             after
         } else if let Some(comment) = rest.strip_prefix("--") {
-            space(&mut out);
+            push_space(&mut out);
             comment.split_once('\n').map_or("", |(_, after)| after)
         } else if let Some(comment) = rest.strip_prefix("/*") {
-            space(&mut out);
-            after_comment(comment)
+            push_space(&mut out);
+            skip_block_comment(comment)
         } else if c == '\'' {
-            let escapes = has_escapes(&out);
-            out.push(LEFT_OUT);
-            after_quotes(after, c, escapes)
+            let escapes = is_escape_string(&out);
+            out.push(ELLIPSIS);
+            skip_quoted(after, c, escapes)
         } else if c == '"' {
-            let after = after_quotes(after, c, false);
+            let after = skip_quoted(after, c, false);
             out.push_str(rest.strip_suffix(after).unwrap_or_default());
             after
-        } else if let Some(after) = after_dollars(rest).filter(|_| !in_name) {
-            out.push(LEFT_OUT);
+        } else if let Some(after) = skip_dollar_quoted(rest).filter(|_| !in_identifier) {
+            out.push(ELLIPSIS);
             after
-        } else if c.is_ascii_digit() && !in_name {
-            out.push(LEFT_OUT);
-            rest.trim_start_matches(|c: char| is_of_name(c) || c == '.')
+        } else if c.is_ascii_digit() && !in_identifier {
+            out.push(ELLIPSIS);
+            rest.trim_start_matches(|c: char| is_identifier_char(c) || c == '.')
         } else {
             out.push(c);
             after
@@ -59,25 +59,25 @@ fn without_values(text: &str) -> String {
 }
 
 /// Returns whether `c` can continue an identifier or a parameter number.
-fn is_of_name(c: char) -> bool {
+fn is_identifier_char(c: char) -> bool {
     c.is_alphanumeric() || c == '_' || c == '$'
 }
 
-fn space(out: &mut String) {
+fn push_space(out: &mut String) {
     if !out.is_empty() && !out.ends_with(' ') {
         out.push(' ');
     }
 }
 
 /// Returns whether a string literal that follows `before` is an escape string (`E'…'`).
-fn has_escapes(before: &str) -> bool {
+fn is_escape_string(before: &str) -> bool {
     let before = before.strip_suffix(['e', 'E']);
-    before.is_some_and(|before| !before.ends_with(is_of_name))
+    before.is_some_and(|before| !before.ends_with(is_identifier_char))
 }
 
 /// Returns the text after the closing quote, or an empty string if there is none. A doubled quote
 /// does not close the token.
-fn after_quotes(text: &str, quote: char, escapes: bool) -> &str {
+fn skip_quoted(text: &str, quote: char, escapes: bool) -> &str {
     let mut chars = text.char_indices().peekable();
     while let Some((_, c)) = chars.next() {
         if c == '\\' && escapes {
@@ -85,7 +85,7 @@ fn after_quotes(text: &str, quote: char, escapes: bool) -> &str {
         } else if c == quote {
             match chars.peek() {
                 Some((_, next)) if *next == quote => chars.next(),
-                Some((at, _)) => return text.get(*at..).unwrap_or_default(),
+                Some((index, _)) => return text.get(*index..).unwrap_or_default(),
                 None => return "",
             };
         }
@@ -94,17 +94,17 @@ fn after_quotes(text: &str, quote: char, escapes: bool) -> &str {
 }
 
 /// Returns the text after a block comment, which can contain nested comments.
-fn after_comment(text: &str) -> &str {
-    let (mut open, mut rest) = (1_u32, text);
-    while open > 0 {
-        let Some(at) = rest.find(['*', '/']) else {
+fn skip_block_comment(text: &str) -> &str {
+    let (mut depth, mut rest) = (1_u32, text);
+    while depth > 0 {
+        let Some(index) = rest.find(['*', '/']) else {
             return "";
         };
-        rest = rest.get(at..).unwrap_or_default();
+        rest = rest.get(index..).unwrap_or_default();
         if let Some(after) = rest.strip_prefix("*/") {
-            (open, rest) = (open - 1, after);
+            (depth, rest) = (depth - 1, after);
         } else if let Some(after) = rest.strip_prefix("/*") {
-            (open, rest) = (open + 1, after);
+            (depth, rest) = (depth + 1, after);
         } else {
             rest = rest.get(1..).unwrap_or_default();
         }
@@ -114,14 +114,14 @@ fn after_comment(text: &str) -> &str {
 
 /// Returns the text after a dollar-quoted string (`$tag$…$tag$`), or `None` if `text` does not
 /// start with one.
-fn after_dollars(text: &str) -> Option<&str> {
+fn skip_dollar_quoted(text: &str) -> Option<&str> {
     let (tag, inside) = text.strip_prefix('$')?.split_once('$')?;
-    let named = tag.chars().all(|c| is_of_name(c) && c != '$');
-    if !named || tag.starts_with(|c: char| c.is_ascii_digit()) {
+    let is_valid_tag = tag.chars().all(|c| is_identifier_char(c) && c != '$');
+    if !is_valid_tag || tag.starts_with(|c: char| c.is_ascii_digit()) {
         return None;
     }
-    let end = format!("${tag}$");
-    Some(inside.split_once(&end).map_or("", |(_, after)| after))
+    let closing_tag = format!("${tag}$");
+    Some(inside.split_once(&closing_tag).map_or("", |(_, after)| after))
 }
 
 #[cfg(test)]
@@ -130,8 +130,8 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn names_and_parameters_stay_and_nothing_else_of_a_person() {
-        for (text, is) in [
+    fn keeps_identifiers_and_parameters_only() {
+        for (text, expected) in [
             (
                 "SELECT a1, \"b '2\"\n  FROM t_3 WHERE id = $12 /* jo /* 4 */ jo */ AND x",
                 "SELECT a1, \"b '2\" FROM t_3 WHERE id = $12 AND x",
@@ -149,23 +149,23 @@ mod tests {
             ("SELECT /* it was cut he", "SELECT"),
             ("-- jo", ""),
         ] {
-            assert_eq!(shown(text, 100), is);
+            assert_eq!(redact_statement(text, 100), expected);
         }
-        assert_eq!(shown("SELECT über, alles", 11), "SELECT über…");
-        assert_eq!(shown("SELECT über", 11), "SELECT über");
+        assert_eq!(redact_statement("SELECT über, alles", 11), "SELECT über…");
+        assert_eq!(redact_statement("SELECT über", 11), "SELECT über");
     }
 
     proptest! {
         #[test]
-        fn no_constant_is_shown_whatever_is_in_it(value in ".*", cut in 0..200_usize) {
+        fn never_leaks_string_literal(value in ".*", cut in 0..200_usize) {
             let quoted = format!("'{}'", value.replace('\'', "''"));
             let escaped = format!("E'{}'", value.replace('\\', "\\\\").replace('\'', "\\'"));
             let text = format!("SELECT {quoted}, {escaped} FROM loan");
-            prop_assert_eq!(shown(&text, 100), "SELECT …, E… FROM loan");
+            prop_assert_eq!(redact_statement(&text, 100), "SELECT …, E… FROM loan");
             // The query can truncate a statement at any character.
             let part: String = text.chars().take(cut).collect();
             let whole = "SELECT …, E… FROM loan";
-            prop_assert!(whole.starts_with(shown(&part, 100).trim_end_matches('…')));
+            prop_assert!(whole.starts_with(redact_statement(&part, 100).trim_end_matches('…')));
         }
     }
 }

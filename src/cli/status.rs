@@ -21,11 +21,11 @@ use domicile_operator::store::elsewhere;
 use domicile_rules::residency::ResidencyPermissions;
 
 /// Timeout for a status request to a pod.
-const ASK: Duration = Duration::from_secs(3);
+const POD_STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A store, with its permitted regions and the live status of its primary.
 #[derive(Clone, Debug)]
-pub struct Picture {
+pub struct StoreSnapshot {
     pub store: PrivacyDataStore,
     /// What the store's residency policy permits. `None` if the policy or the Regions could not be
     /// read.
@@ -41,33 +41,33 @@ pub async fn run(
     name: &str,
     format: OutputFormat,
 ) -> anyhow::Result<String> {
-    let picture = read_picture(client, namespace, name).await?;
-    Ok(format.render(|| render(&picture), || to_json(&picture)))
+    let snapshot = load_snapshot(client, namespace, name).await?;
+    Ok(format.render(|| render(&snapshot), || to_json(&snapshot)))
 }
 
 /// Fetches a store. If it does not exist, the error suggests a similar name.
-pub(super) async fn get(
+pub(super) async fn get_store(
     client: &Client,
     namespace: &str,
     name: &str,
 ) -> anyhow::Result<PrivacyDataStore> {
     let stores: Api<PrivacyDataStore> = Api::namespaced(client.clone(), namespace);
-    if let Some(store) = errors::find(&stores, name).await? {
+    if let Some(store) = errors::get_optional(&stores, name).await? {
         return Ok(store);
     }
     // A user who may not list stores gets no suggestion.
     let others = stores.list(&Default::default()).await;
-    let others = others.map_or_else(|_| Vec::new(), |all| all.items);
+    let others = others.map_or_else(|_| Vec::new(), |list| list.items);
     let others: Vec<String> = others.iter().map(ResourceExt::name_any).collect();
-    let rest = match errors::nearest(name, &others) {
-        Some(near) => format!("; did you mean {near}?"),
+    let hint = match errors::closest_match(name, &others) {
+        Some(suggestion) => format!("; did you mean {suggestion}?"),
         None => "; run `kubectl get pds -A` to list all stores".to_owned(),
     };
-    anyhow::bail!("PrivacyDataStore {name} not found in namespace {namespace}{rest}")
+    anyhow::bail!("PrivacyDataStore {name} not found in namespace {namespace}{hint}")
 }
 
-async fn read_picture(client: Client, namespace: &str, name: &str) -> anyhow::Result<Picture> {
-    let store = get(&client, namespace, name).await?;
+async fn load_snapshot(client: Client, namespace: &str, name: &str) -> anyhow::Result<StoreSnapshot> {
+    let store = get_store(&client, namespace, name).await?;
     let policies: Api<ResidencyPolicy> = Api::all(client.clone());
     let regions: Api<Region> = Api::all(client.clone());
     let permissions = match (
@@ -81,10 +81,10 @@ async fn read_picture(client: Client, namespace: &str, name: &str) -> anyhow::Re
         Some(primary) if elsewhere::remote_status(&store, &primary).is_some() => Err(format!(
             "primary {primary} is in another Kubernetes cluster; run this command there to see the replication lag"
         )),
-        Some(primary) => ask(&client, namespace, &primary).await,
+        Some(primary) => fetch_pod_status(&client, namespace, &primary).await,
         None => Err("the store has no primary yet".to_owned()),
     };
-    Ok(Picture {
+    Ok(StoreSnapshot {
         store,
         permissions,
         primary,
@@ -93,16 +93,16 @@ async fn read_picture(client: Client, namespace: &str, name: &str) -> anyhow::Re
 
 /// Returns whether the store has a serving primary, even one whose commits are waiting for
 /// standbys.
-pub(super) fn serves(status: &PrivacyDataStoreStatus) -> bool {
-    let serves = |c: &Condition| {
+pub(super) fn has_serving_primary(status: &PrivacyDataStoreStatus) -> bool {
+    let is_serving = |c: &Condition| {
         c.type_ == conditions::AVAILABLE
             && (c.status == "True" || c.reason == reasons::STANDBYS_MISSING)
     };
-    status.conditions.iter().any(serves)
+    status.conditions.iter().any(is_serving)
 }
 
 /// Fetches `/status` from an instance or a drill's client pod through the API server's pod proxy.
-pub(super) async fn ask<S: DeserializeOwned>(
+pub(super) async fn fetch_pod_status<S: DeserializeOwned>(
     client: &Client,
     namespace: &str,
     pod: &str,
@@ -114,38 +114,38 @@ pub(super) async fn ask<S: DeserializeOwned>(
     let request = axum::http::Request::get(path)
         .body(Vec::new())
         .map_err(|e| e.to_string())?;
-    match tokio::time::timeout(ASK, client.request::<S>(request)).await {
+    match tokio::time::timeout(POD_STATUS_TIMEOUT, client.request::<S>(request)).await {
         Ok(Ok(status)) => Ok(status),
         Ok(Err(kube::Error::Api(status))) if status.reason == "NotFound" => {
             Err(format!("pod {pod} not found"))
         }
-        Ok(Err(error)) => Err(errors::of(&error)),
+        Ok(Err(error)) => Err(errors::format_kube_error(&error)),
         Err(_) => Err(format!(
             "timed out after {}s waiting for a response from pod {pod}",
-            ASK.as_secs()
+            POD_STATUS_TIMEOUT.as_secs()
         )),
     }
 }
 
 /// Renders the status as text.
 #[must_use]
-pub fn render(picture: &Picture) -> String {
-    let store = &picture.store;
+pub fn render(snapshot: &StoreSnapshot) -> String {
+    let store = &snapshot.store;
     let status = store.status.clone().unwrap_or_default();
     let mut out = String::new();
-    let or = |value: Option<&str>| value.unwrap_or("-").to_owned();
+    let or_dash = |value: Option<&str>| value.unwrap_or("-").to_owned();
     let _ = writeln!(
         out,
         "{}/{}  {} instances ready",
         store.namespace().unwrap_or_default(),
         store.name_any(),
-        or(status.summary.as_deref())
+        or_dash(status.summary.as_deref())
     );
     let _ = writeln!(
         out,
         "  policy   {}{}",
         store.spec.residency_policy_ref.name,
-        permitted(picture)
+        format_permitted_regions(snapshot)
     );
     let term = status
         .term
@@ -153,38 +153,38 @@ pub fn render(picture: &Picture) -> String {
     let _ = writeln!(
         out,
         "  primary  {} (term {term})",
-        or(status.primary.as_deref())
+        or_dash(status.primary.as_deref())
     );
-    match picture.primary.as_ref().map(|p| p.synchronous.as_ref()) {
-        Ok(Some(rule)) => {
-            let force = if rule.in_force {
+    match snapshot.primary.as_ref().map(|p| p.synchronous.as_ref()) {
+        Ok(Some(quorum)) => {
+            let pending_note = if quorum.in_force {
                 ""
             } else {
                 " (not applied yet)"
             };
-            let whom = match (rule.acks, rule.members.is_empty()) {
+            let standbys = match (quorum.acks, quorum.members.is_empty()) {
                 (0, _) => "no standby".to_owned(),
                 (acks, true) => format!("{acks} standby(s), but none is available"),
-                (acks, false) => format!("{acks} of {}", rule.members.join(", ")),
+                (acks, false) => format!("{acks} of {}", quorum.members.join(", ")),
             };
-            let _ = writeln!(out, "  commits  wait for {whom}{force}");
+            let _ = writeln!(out, "  commits  wait for {standbys}{pending_note}");
         }
         Ok(None) => {}
-        Err(why) => {
-            let _ = writeln!(out, "  lag      unknown: {why}");
+        Err(error) => {
+            let _ = writeln!(out, "  lag      unknown: {error}");
         }
     }
     out.push('\n');
-    let mut all = store.with_remote_instances().status.unwrap_or_default().instances;
-    for far in &mut all {
-        if elsewhere::remote_status(store, &far.name).is_some() {
-            far.node = Some("(another cluster)".to_owned());
+    let mut instances = store.with_remote_instances().status.unwrap_or_default().instances;
+    for instance in &mut instances {
+        if elsewhere::remote_status(store, &instance.name).is_some() {
+            instance.node = Some("(another cluster)".to_owned());
         }
     }
-    out.push_str(&table(picture, &all));
+    out.push_str(&render_instances(snapshot, &instances));
     out.push('\n');
     for condition in &status.conditions {
-        let _ = writeln!(out, "  {}", line(condition));
+        let _ = writeln!(out, "  {}", format_condition(condition));
     }
     out
 }
@@ -192,14 +192,14 @@ pub fn render(picture: &Picture) -> String {
 /// Returns the status as JSON. `commitQuorum` and each instance's `replication` are null if the
 /// primary could not be queried.
 #[must_use]
-pub fn to_json(picture: &Picture) -> Value {
-    let store = &picture.store;
+pub fn to_json(snapshot: &StoreSnapshot) -> Value {
+    let store = &snapshot.store;
     let status = store.status.clone().unwrap_or_default();
-    let permitted = picture.permissions.as_ref().map(|permissions| {
+    let permitted = snapshot.permissions.as_ref().map(|permissions| {
         let regions = |data| permissions.regions(data).collect::<Vec<_>>();
         json!({ "primary": regions(Data::Primary), "standby": regions(Data::Standby) })
     });
-    let quorum = picture
+    let quorum = snapshot
         .primary
         .as_ref()
         .ok()
@@ -209,7 +209,7 @@ pub fn to_json(picture: &Picture) -> Value {
     instances.sort_by(|a, b| (&a.region, &a.zone, &a.name).cmp(&(&b.region, &b.zone, &b.name)));
     let instances: Vec<Value> = instances
         .iter()
-        .map(|instance| instance_json(picture, instance))
+        .map(|instance| instance_json(snapshot, instance))
         .collect();
     let conditions: Vec<Value> = status.conditions.iter().map(condition_json).collect();
     json!({
@@ -219,16 +219,16 @@ pub fn to_json(picture: &Picture) -> Value {
         "primary": status.primary,
         "term": status.term,
         "commitQuorum": quorum,
-        "replicationError": picture.primary.as_ref().err(),
+        "replicationError": snapshot.primary.as_ref().err(),
         "instances": instances,
         "conditions": conditions,
     })
 }
 
-fn instance_json(picture: &Picture, instance: &InstanceStatus) -> Value {
-    let stale = is_stale(&picture.store, instance);
-    let remote = elsewhere::remote_status(&picture.store, &instance.name).is_some();
-    let mut replicas = picture
+fn instance_json(snapshot: &StoreSnapshot, instance: &InstanceStatus) -> Value {
+    let stale = is_stale(&snapshot.store, instance);
+    let remote = elsewhere::remote_status(&snapshot.store, &instance.name).is_some();
+    let mut replicas = snapshot
         .primary
         .iter()
         .flat_map(|primary| &primary.replication);
@@ -254,8 +254,8 @@ fn instance_json(picture: &Picture, instance: &InstanceStatus) -> Value {
     })
 }
 
-fn permitted(picture: &Picture) -> String {
-    let Some(permissions) = &picture.permissions else {
+fn format_permitted_regions(snapshot: &StoreSnapshot) -> String {
+    let Some(permissions) = &snapshot.permissions else {
         return "  (failed to read the policy or the Regions)".to_owned();
     };
     let list = |data| permissions.regions(data).collect::<Vec<_>>().join(", ");
@@ -266,7 +266,7 @@ fn permitted(picture: &Picture) -> String {
     )
 }
 
-fn line(condition: &Condition) -> String {
+fn format_condition(condition: &Condition) -> String {
     let message = if condition.message.is_empty() {
         String::new()
     } else {
@@ -280,20 +280,20 @@ fn line(condition: &Condition) -> String {
 
 /// Formats an instance's role, and notes whether it is fenced, being removed, or in a different
 /// term than the store.
-fn role(instance: &InstanceStatus, store_term: Option<i64>) -> String {
-    let mut words = instance
+fn format_role(instance: &InstanceStatus, store_term: Option<i64>) -> String {
+    let mut text = instance
         .role
         .map_or_else(|| "-".to_owned(), |r| format!("{r:?}"));
     if instance.fenced == Some(true) {
-        words.push_str(", fenced");
+        text.push_str(", fenced");
     }
     if instance.leaving == Some(true) {
-        words.push_str(", being removed");
+        text.push_str(", being removed");
     }
     if let Some(term) = instance.term.filter(|t| Some(*t) != store_term) {
-        let _ = write!(words, " (term {term})");
+        let _ = write!(text, " (term {term})");
     }
-    words
+    text
 }
 
 /// Returns whether a status entry is out of date: its cluster has stopped reporting, or it claims
@@ -307,8 +307,8 @@ fn is_stale(store: &PrivacyDataStore, instance: &InstanceStatus) -> bool {
     }
 }
 
-fn table(picture: &Picture, instances: &[InstanceStatus]) -> String {
-    let store_term = picture.store.status.as_ref().and_then(|s| s.term);
+fn render_instances(snapshot: &StoreSnapshot, instances: &[InstanceStatus]) -> String {
+    let store_term = snapshot.store.status.as_ref().and_then(|s| s.term);
     let mut instances = instances.to_vec();
     instances.sort_by(|a, b| (&a.region, &a.zone, &a.name).cmp(&(&b.region, &b.zone, &b.name)));
     let mut rows = vec![
@@ -324,21 +324,21 @@ fn table(picture: &Picture, instances: &[InstanceStatus]) -> String {
         ]
         .map(str::to_owned),
     ];
-    let mut last = None;
+    let mut previous = None;
     for instance in &instances {
         let region = instance.region.clone().unwrap_or_else(|| "?".to_owned());
-        let replica = picture
+        let replica = snapshot
             .primary
             .as_ref()
             .ok()
             .and_then(|p| p.replication.iter().find(|r| r.name == instance.name));
         let (role, ready) = match instance.ready {
-            _ if is_stale(&picture.store, instance) => ("unknown".to_owned(), "unknown"),
-            Some(true) => (role(instance, store_term), "yes"),
-            _ => (role(instance, store_term), "no"),
+            _ if is_stale(&snapshot.store, instance) => ("unknown".to_owned(), "unknown"),
+            Some(true) => (format_role(instance, store_term), "yes"),
+            _ => (format_role(instance, store_term), "no"),
         };
         rows.push([
-            if last.as_ref() == Some(&region) {
+            if previous.as_ref() == Some(&region) {
                 String::new()
             } else {
                 region.clone()
@@ -349,20 +349,20 @@ fn table(picture: &Picture, instances: &[InstanceStatus]) -> String {
             role,
             ready.to_owned(),
             replica.map_or_else(|| "-".to_owned(), |r| format!("{} ({})", r.state, r.sync)),
-            replica.map_or_else(|| "-".to_owned(), lag),
+            replica.map_or_else(|| "-".to_owned(), format_lag),
         ]);
-        last = Some(region);
+        previous = Some(region);
     }
-    let mut out = columns(&rows);
+    let mut out = format_table(&rows);
     // Show messages of ready instances too: an ignored parameter, for example, does not affect
     // readiness.
     for instance in &instances {
-        if is_stale(&picture.store, instance) {
-            let last = match instance.role {
-                Some(_) => format!("; last reported as {}", role(instance, store_term)),
+        if is_stale(&snapshot.store, instance) {
+            let previous = match instance.role {
+                Some(_) => format!("; last reported as {}", format_role(instance, store_term)),
                 None => String::new(),
             };
-            let _ = writeln!(out, "  {}: no recent report{last}", instance.name);
+            let _ = writeln!(out, "  {}: no recent report{previous}", instance.name);
         } else if let Some(message) = instance.message.as_deref().filter(|m| !m.is_empty()) {
             let _ = writeln!(out, "  {}: {message}", instance.name);
         }
@@ -370,7 +370,7 @@ fn table(picture: &Picture, instances: &[InstanceStatus]) -> String {
     out
 }
 
-fn lag(replica: &Replica) -> String {
+fn format_lag(replica: &Replica) -> String {
     let bytes = replica.lag_bytes.max(0);
     let amount = match bytes {
         0..=1023 => format!("{bytes} B"),
@@ -384,7 +384,7 @@ fn lag(replica: &Replica) -> String {
 }
 
 /// Formats rows as an indented table with aligned columns.
-pub(super) fn columns<const N: usize>(rows: &[[String; N]]) -> String {
+pub(super) fn format_table<const N: usize>(rows: &[[String; N]]) -> String {
     let widths: Vec<usize> = (0..N)
         .map(|i| rows.iter().map(|r| r[i].chars().count()).max().unwrap_or(0))
         .collect();
@@ -409,7 +409,7 @@ mod tests {
     };
 
     #[test]
-    fn the_picture() {
+    fn renders_status_as_text_and_json() {
         let spec: PrivacyDataStoreSpec = serde_json::from_value(json!({
             "residencyPolicyRef": { "name": "records" }, "storage": { "size": "1Gi" },
             "placement": [{ "region": "us-west", "instances": 1 }, { "region": "us-east", "instances": 1 }],
@@ -459,12 +459,12 @@ mod tests {
             replication: vec![replica],
             ..Status::default()
         };
-        let picture = Picture {
+        let snapshot = StoreSnapshot {
             store,
             permissions: None,
             primary: Ok(primary),
         };
-        let document = to_json(&picture);
+        let document = to_json(&snapshot);
         assert_eq!(
             (&document["primary"], &document["term"]),
             (&json!("consumers-1"), &json!(1))
@@ -482,7 +482,7 @@ mod tests {
                 "replication": { "state": "streaming", "sync": "quorum", "lagBytes": 2048, "lagSeconds": 0.0012 },
             })
         );
-        let shown = render(&picture);
+        let output = render(&snapshot);
         let expected = "\
 records/consumers  1/2 instances ready
   policy   records  (failed to read the policy or the Regions)
@@ -496,7 +496,7 @@ records/consumers  1/2 instances ready
   consumers-1: invalid parameters were not applied: max_conections
 
 ";
-        assert_eq!(shown, expected);
+        assert_eq!(output, expected);
     }
 
     /// Returns the instance table of a store whose primary is `s-101` in term 3, with single spaces
@@ -510,18 +510,18 @@ records/consumers  1/2 instances ready
             "spec": { "residencyPolicyRef": { "name": "p" }, "storage": { "size": "1Gi" } },
             "status": { "primary": "s-101", "term": 3, "instances": instances, "elsewhere": remote },
         });
-        let text = render(&Picture {
+        let text = render(&StoreSnapshot {
             store: serde_json::from_value(store).unwrap(),
             permissions: None,
             primary: Ok(Status::default()),
         });
-        let lines = crate::cli::attest::tests::squeeze(&text).into_iter();
+        let lines = crate::cli::attest::tests::normalize_whitespace(&text).into_iter();
         let rows = lines.skip_while(|line| !line.starts_with("REGION")).skip(1);
         rows.filter(|line| !line.is_empty()).collect()
     }
 
     #[test]
-    fn instances_of_a_lost_cluster_are_marked_and_one_primary_is_listed() {
+    fn marks_instances_of_lost_cluster_as_stale() {
         // Readiness is cleared only some time after the cluster's last report.
         for ready in [Some(true), None] {
             let remote = json!([
@@ -544,7 +544,7 @@ records/consumers  1/2 instances ready
     }
 
     #[test]
-    fn a_former_primary_on_a_lost_node_is_marked() {
+    fn marks_former_primary_on_lost_node_as_stale() {
         let local = json!([{ "name": "s-102", "region": "east", "role": "Primary", "ready": true, "term": 2 }]);
         assert_eq!(
             table_lines(&local, &json!([])),
@@ -563,7 +563,7 @@ records/consumers  1/2 instances ready
             "spec": { "residencyPolicyRef": { "name": "p" }, "storage": { "size": "1Gi" } },
             "status": { "primary": "s-2", "term": 3, "instances": [{ "name": "s-1", "role": "Primary", "ready": true, "term": 2 }] },
         });
-        let document = to_json(&Picture {
+        let document = to_json(&StoreSnapshot {
             store: serde_json::from_value(store).unwrap(),
             permissions: None,
             primary: Err("pod s-2 not found".to_owned()),

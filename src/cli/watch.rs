@@ -43,17 +43,17 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn an_idle_watch_is_restarted_and_a_refused_one_is_not() {
-        let begin = Instant::now();
+    async fn restarts_idle_watch_but_not_forbidden_one() {
+        let start = Instant::now();
         let idle_twice = || async {
-            if begin.elapsed() >= READ_TIMEOUT * 2 {
+            if start.elapsed() >= READ_TIMEOUT * 2 {
                 return Ok("changed");
             }
             tokio::time::sleep(READ_TIMEOUT).await;
             Err("timed out")
         };
         assert_eq!(retry_after_timeout(idle_twice).await, Ok("changed"));
-        let refused = || async { Err::<(), _>("forbidden") };
-        assert_eq!(retry_after_timeout(refused).await, Err("forbidden"));
+        let forbidden = || async { Err::<(), _>("forbidden") };
+        assert_eq!(retry_after_timeout(forbidden).await, Err("forbidden"));
     }
 }

@@ -1,7 +1,7 @@
 //! Tests `kubectl domicile blocked` by running its in-pod command against a real PostgreSQL.
 
 use domicile::api::PrivacyDataStore;
-use domicile::cli::ask_postgres::{Whom, in_pod};
+use domicile::cli::ask_postgres::{InstanceArgs, psql_command};
 use domicile::cli::blocked;
 
 use crate::bed::{Bed, Node, PORT, bin, logged, until};
@@ -11,7 +11,7 @@ pub const CANARY: &str = "Kanarkey";
 
 /// Runs the plugin's in-pod command against the instance's socket and returns its stdout.
 pub async fn asked(node: &Node, database: &str, sql: &str) -> String {
-    let mut command = in_pod(database, sql);
+    let mut command = psql_command(database, sql);
     let host = command.iter_mut().find(|part| part.starts_with("PGHOST="));
     *host.unwrap() = format!("PGHOST={}", node.config.run_dir.display());
     let mut run = tokio::process::Command::new(&command[0]);
@@ -28,10 +28,10 @@ pub async fn asked(node: &Node, database: &str, sql: &str) -> String {
 }
 
 async fn shown(node: &Node, store: &PrivacyDataStore) -> String {
-    let answer = asked(node, "app", blocked::QUERY).await;
+    let answer = asked(node, "app", blocked::LOCK_WAITS_SQL).await;
     assert!(!answer.contains(CANARY), "{answer}");
     let answer = serde_json::from_str(&answer).unwrap();
-    blocked::render(store, "n", &Whom::default(), &answer)
+    blocked::render(store, "n", &InstanceArgs::default(), &answer)
 }
 
 #[tokio::test]

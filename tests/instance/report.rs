@@ -2,7 +2,7 @@
 //! of sensitive values.
 
 use domicile::cli::report::harmless;
-use domicile::cli::report::postgres::QUERY;
+use domicile::cli::report::postgres::DIAGNOSTICS_SQL;
 
 use crate::bed::{Bed, commit, until};
 use crate::blocked::asked;
@@ -30,11 +30,11 @@ async fn a_report_has_settings_and_sizes_and_nobody() {
     assert!(refused.contains(CANARY), "{refused}");
     let busy = commit(&node, "SELECT pg_sleep(1000), 'kanarkey'");
     until("a session sleeps", async || {
-        asked(&node, "app", QUERY).await.contains("PgSleep")
+        asked(&node, "app", DIAGNOSTICS_SQL).await.contains("PgSleep")
     })
     .await;
 
-    let answer = asked(&node, "app", QUERY).await;
+    let answer = asked(&node, "app", DIAGNOSTICS_SQL).await;
     assert!(!answer.contains(CANARY), "{answer}");
     let answer: serde_json::Value = serde_json::from_str(&answer).unwrap();
     assert_eq!(answer["settingsOtherThanDefault"]["shared_buffers"], "16MB");
@@ -45,7 +45,7 @@ async fn a_report_has_settings_and_sizes_and_nobody() {
     assert!(largest.contains("indexes 0 bytes"), "{largest}");
 
     let metrics = node.http("/metrics").await.unwrap().1;
-    let metrics = harmless::metrics(&metrics);
+    let metrics = harmless::strip_metric_comments(&metrics);
     assert!(
         metrics.contains("domicile_instance_ready 1") && !metrics.contains(CANARY),
         "{metrics}"

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use domicile::cli::slow::{DATABASE, QUERY, STATE, check, render};
+use domicile::cli::slow::{STATS_DATABASE, TOP_STATEMENTS_SQL, STATS_AVAILABILITY_SQL, ensure_available, render};
 use domicile::instance::postgres::programs;
 use domicile::instance::postgres::reaper::ChildRegistry;
 use domicile::instance::postgres::statements::LIBRARY;
@@ -17,8 +17,8 @@ async fn the_slowest_statements_are_shown_and_nobody_in_them() {
     let node = bed.start(1);
     bed.until_ready(1).await;
     until("pg_stat_statements is available", async || {
-        let counting = asked(&node, DATABASE, STATE).await;
-        check("s", serde_json::from_str(&counting).unwrap()).is_ok()
+        let counting = asked(&node, STATS_DATABASE, STATS_AVAILABILITY_SQL).await;
+        ensure_available("s", serde_json::from_str(&counting).unwrap()).is_ok()
     })
     .await;
     for sql in [
@@ -29,7 +29,7 @@ async fn the_slowest_statements_are_shown_and_nobody_in_them() {
     ] {
         node.app_sql(sql).await.unwrap();
     }
-    let answer = asked(&node, DATABASE, QUERY).await;
+    let answer = asked(&node, STATS_DATABASE, TOP_STATEMENTS_SQL).await;
     // Of the four canaries, `pg_stat_statements` keeps only the one in a SQL comment.
     assert_eq!(answer.matches(CANARY).count(), 1, "{answer}");
     assert!(answer.contains("Kanarkey 3"), "{answer}");

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use domicile::cli::attest::{Verify, verify};
+use domicile::cli::attest::{VerifyArgs, verify};
 
 use super::manual::root;
 use super::packaging::read;
@@ -21,11 +21,11 @@ fn files_signed_by_earlier_releases_verify_unless_modified() {
             panic!("expected a file, a key ID and a hash: {line}");
         };
         let verify_file = |file: &Path| {
-            let arguments = Verify {
+            let arguments = VerifyArgs {
                 file: file.to_owned(),
                 keys: vec![key.to_owned()],
                 head: Some(head.to_owned()),
-                ..Verify::default()
+                ..VerifyArgs::default()
             };
             verify(&arguments)
                 .map(drop)

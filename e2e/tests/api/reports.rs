@@ -5,8 +5,8 @@ use anyhow::{Context as _, Result, ensure};
 use domicile::api::drill_record::DrillRecord;
 use domicile::api::failover_drill::DrillVerdict;
 use domicile::api::{FailoverDrill, Region};
-use domicile::cli::attest::{self, Verify};
-use domicile::cli::drill_report::{self, DrillReport};
+use domicile::cli::attest::{self, VerifyArgs};
+use domicile::cli::drill_report::{self, DrillReportArgs};
 use domicile::operator::common::context::{Context, Metrics};
 use domicile::operator::common::envelopes::StoredEnvelopes;
 use domicile::operator::common::settings::Settings;
@@ -111,7 +111,7 @@ async fn the_page_is_made_of_them(place: &Place<'_>) -> Result<()> {
     let folder = tempfile::tempdir()?;
     let ask = async |file: Option<&str>| {
         let out = file.map(|file| folder.path().join(file));
-        let args = DrillReport { number: None, out };
+        let args = DrillReportArgs { number: None, out };
         drill_report::run(place.world.client(), &place.namespace, "monthly", args).await
     };
     let said = ask(None).await?;
@@ -121,9 +121,9 @@ async fn the_page_is_made_of_them(place: &Place<'_>) -> Result<()> {
         ("all.json", "reports 2 to 4 of"),
     ] {
         ask(Some(file)).await?;
-        let said = attest::verify(&Verify {
+        let said = attest::verify(&VerifyArgs {
             file: folder.path().join(file),
-            ..Verify::default()
+            ..VerifyArgs::default()
         })?;
         ensure!(said.contains(holds), "{said}");
     }

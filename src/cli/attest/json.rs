@@ -4,13 +4,13 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use super::{key_origin, signers};
+use super::{key_origin, signed_ranges};
 use domicile_rules::residency::attestation::ResidencyVerdict;
 use domicile_rules::residency::attestation::chain::{VerifiedAttestation, TrustAnchors};
 
 /// Returns one summary per attestation.
-pub(super) fn list(checked: &[VerifiedAttestation]) -> Value {
-    let items = checked.iter().map(|entry| {
+pub(super) fn list(verified: &[VerifiedAttestation]) -> Value {
+    let items = verified.iter().map(|entry| {
         json!({
             "entry": entry.statement.sequence, "observedAt": entry.statement.observed_at, "verdict": entry.content.verdict,
             "findingCount": entry.content.findings.len(), "hash": entry.hash, "note": entry.statement.note,
@@ -22,8 +22,8 @@ pub(super) fn list(checked: &[VerifiedAttestation]) -> Value {
 
 /// Returns the latest attestation. `findings` and `unobserved` have the form in which they were
 /// signed.
-pub(super) fn latest(checked: &[VerifiedAttestation]) -> Value {
-    let (Some(first), Some(last)) = (checked.first(), checked.last()) else {
+pub(super) fn latest(verified: &[VerifiedAttestation]) -> Value {
+    let (Some(first), Some(last)) = (verified.first(), verified.last()) else {
         return Value::Null;
     };
     let (statement, content) = (&last.statement, &last.content);
@@ -61,24 +61,24 @@ pub(super) fn latest(checked: &[VerifiedAttestation]) -> Value {
 }
 
 /// Returns the result of verifying an exported chain.
-pub(super) fn verification(file: &Path, checked: &[VerifiedAttestation], known: &TrustAnchors) -> Value {
-    let (Some(first), Some(last)) = (checked.first(), checked.last()) else {
+pub(super) fn verification(file: &Path, verified: &[VerifiedAttestation], anchors: &TrustAnchors) -> Value {
+    let (Some(first), Some(last)) = (verified.first(), verified.last()) else {
         return Value::Null;
     };
     let count = |verdict: ResidencyVerdict| {
-        checked
+        verified
             .iter()
             .filter(|entry| entry.content.verdict == verdict)
             .count()
     };
-    let signers = signers(checked);
+    let signers = signed_ranges(verified);
     let keys: Vec<&str> = signers.iter().map(|(key, _)| *key).collect();
     let ranges = signers.iter().map(|(key, (from, to))| {
-        let (source, _) = key_origin(known.keys.contains(*key), first.key_id == *key);
+        let (source, _) = key_origin(anchors.keys.contains(*key), first.key_id == *key);
         json!({ "key": key, "source": source, "firstEntry": from, "lastEntry": to })
     });
     let ranges: Vec<Value> = ranges.collect();
-    let notes = checked.iter().filter_map(|entry| {
+    let notes = verified.iter().filter_map(|entry| {
         let note = entry.statement.note.as_ref()?;
         Some(json!({ "entry": entry.statement.sequence, "note": note }))
     });
@@ -94,14 +94,14 @@ pub(super) fn verification(file: &Path, checked: &[VerifiedAttestation], known: 
         "verified": true,
         "namespace": last.statement.store.namespace,
         "store": last.statement.store.name,
-        "entries": checked.len(),
+        "entries": verified.len(),
         "firstEntry": first.statement.sequence,
         "lastEntry": last.statement.sequence,
         "firstEntryAt": first.statement.observed_at,
         "lastEntryAt": last.statement.observed_at,
         "verdicts": verdicts,
         "keys": keys,
-        "keysTrusted": !known.keys.is_empty(),
+        "keysTrusted": !anchors.keys.is_empty(),
         "signedRanges": ranges,
         "head": last.hash,
         "previous": first.statement.previous,

@@ -11,14 +11,14 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
 /// Returns a deterministic Ed25519 key for `seed`, encoded as PKCS #8 (RFC 8410).
-pub(in crate::cli) fn key_of_seed(seed: u8) -> SigningKey {
+pub(in crate::cli) fn key_from_seed(seed: u8) -> SigningKey {
     let mut der = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20".to_vec();
     der.extend([seed; 32]);
     SigningKey::from_pem(&pem::encode(&pem::Pem::new("PRIVATE KEY", der))).unwrap()
 }
 
-fn content(verdict: ResidencyVerdict) -> AttestationContent {
-    let see = |by, of: &str, says: &str| Observation {
+fn sample_content(verdict: ResidencyVerdict) -> AttestationContent {
+    let observation = |by, of: &str, says: &str| Observation {
         source: by,
         object: of.into(),
         value: says.into(),
@@ -52,8 +52,8 @@ fn content(verdict: ResidencyVerdict) -> AttestationContent {
                     leads_to: None,
                 },
                 observed: vec![
-                    see(EvidenceSource::PodBinding, "pod consumers-1", "node w1"),
-                    see(EvidenceSource::ProviderId, "node w1", "cloud://us-west/w1"),
+                    observation(EvidenceSource::PodBinding, "pod consumers-1", "node w1"),
+                    observation(EvidenceSource::ProviderId, "node w1", "cloud://us-west/w1"),
                 ],
                 verdict: ResidencyVerdict::Within,
                 reason: None,
@@ -63,7 +63,7 @@ fn content(verdict: ResidencyVerdict) -> AttestationContent {
                 name: "consumers-1 to stranger-1".into(),
                 data: None,
                 place: AttestedLocation::default(),
-                observed: vec![see(
+                observed: vec![observation(
                     EvidenceSource::PgStatReplication,
                     "consumers-1",
                     "stranger-1 streams",
@@ -92,8 +92,8 @@ fn content(verdict: ResidencyVerdict) -> AttestationContent {
 
 /// Returns a chain of three entries. The second rotates the signing key, and the third reports a
 /// residency violation.
-fn export() -> AttestationExport {
-    let (old, new) = (key_of_seed(1), key_of_seed(2));
+fn sample_export() -> AttestationExport {
+    let (old, new) = (key_from_seed(1), key_from_seed(2));
     let steps = [
         (&old, None, ResidencyVerdict::Within),
         (
@@ -105,8 +105,8 @@ fn export() -> AttestationExport {
     ];
     let mut tail: Option<ChainTail> = None;
     let mut entries: Vec<Envelope> = Vec::new();
-    for (hour, (signer, introduces, verdict)) in steps.into_iter().enumerate() {
-        let maker = StatementMetadata {
+    for (hour, (signer, next_key, verdict)) in steps.into_iter().enumerate() {
+        let metadata = StatementMetadata {
             program: "domicile 0.1.0".into(),
             operator: "operator-1".into(),
             store: StoreRef {
@@ -117,7 +117,7 @@ fn export() -> AttestationExport {
             observed_at: Timestamp::UNIX_EPOCH + SignedDuration::from_hours(i64::try_from(hour).unwrap()),
         };
         let note = (hour == 0).then(|| "nothing was kept before".to_owned());
-        let statement = next_statement(tail.as_ref(), content(verdict), maker, note, introduces);
+        let statement = next_statement(tail.as_ref(), sample_content(verdict), metadata, note, next_key);
         let envelope = signer.sign(&statement).unwrap();
         tail = Some(ChainTail::from_entry(tail.as_ref(), &envelope, &statement).unwrap());
         entries.push(envelope);
@@ -126,7 +126,7 @@ fn export() -> AttestationExport {
     AttestationExport::new(entries, &keys)
 }
 
-pub(in crate::cli) fn squeeze(text: &str) -> Vec<String> {
+pub(in crate::cli) fn normalize_whitespace(text: &str) -> Vec<String> {
     text.lines()
         .map(|l| l.split_whitespace().collect::<Vec<_>>().join(" "))
         .collect()
@@ -134,24 +134,24 @@ pub(in crate::cli) fn squeeze(text: &str) -> Vec<String> {
 
 /// Replaces entry hashes and key IDs with placeholders, because any change to the signed content
 /// changes them.
-fn named(text: &str, checked: &[VerifiedAttestation]) -> String {
+fn mask_hashes(text: &str, verified: &[VerifiedAttestation]) -> String {
     let mut text = text.to_owned();
-    for (i, entry) in checked.iter().enumerate() {
+    for (i, entry) in verified.iter().enumerate() {
         text = text.replace(&entry.hash, &format!("HASH{}", i + 1));
     }
     for (i, seed) in [1, 2].into_iter().enumerate() {
-        text = text.replace(&key_of_seed(seed).public_key().id(), &format!("KEY{}", i + 1));
+        text = text.replace(&key_from_seed(seed).public_key().id(), &format!("KEY{}", i + 1));
     }
     text
 }
 
-fn checked() -> Vec<VerifiedAttestation> {
-    chain::verify_chain(&export(), &TrustAnchors::default()).unwrap()
+fn verified_chain() -> Vec<VerifiedAttestation> {
+    chain::verify_chain(&sample_export(), &TrustAnchors::default()).unwrap()
 }
 
 #[test]
-fn the_newest_in_words() {
-    let checked = checked();
+fn renders_latest_attestation() {
+    let verified = verified_chain();
     let expected = "\
 records/consumers  entry 3, observed 1970-01-01T02:00:00Z
   verdict  OUTSIDE policy: some data is in a location that the residency policy does not permit
@@ -170,14 +170,14 @@ records/consumers  entry 3, observed 1970-01-01T02:00:00Z
   backups                          Domicile makes none
 ";
     assert_eq!(
-        squeeze(&named(&newest(&checked), &checked)),
-        squeeze(expected)
+        normalize_whitespace(&mask_hashes(&render_latest(&verified), &verified)),
+        normalize_whitespace(expected)
     );
 }
 
 #[test]
-fn all_in_a_line_each() {
-    let checked = checked();
+fn lists_one_row_per_attestation() {
+    let verified = verified_chain();
     let expected = "\
   ENTRY  OBSERVED              VERDICT  FINDINGS               HASH  NOTE
   1      1970-01-01T00:00:00Z  within   2 data copies and channels  HASH1  nothing was kept before
@@ -185,31 +185,31 @@ fn all_in_a_line_each() {
   3      1970-01-01T02:00:00Z  OUTSIDE  2 data copies and channels  HASH3
 ";
     assert_eq!(
-        squeeze(&named(&list(&checked), &checked)),
-        squeeze(expected)
+        normalize_whitespace(&mask_hashes(&render_list(&verified), &verified)),
+        normalize_whitespace(expected)
     );
 }
 
-struct Folder(tempfile::TempDir);
+struct TestDir(tempfile::TempDir);
 
-impl Folder {
+impl TestDir {
     fn new() -> Self {
         Self(tempfile::tempdir().unwrap())
     }
 
-    fn file(&self, name: &str, text: &str) -> PathBuf {
+    fn write_file(&self, name: &str, text: &str) -> PathBuf {
         let path = self.0.path().join(name);
         std::fs::write(&path, text).unwrap();
         path
     }
 }
 
-fn written() -> String {
-    serde_json::to_string_pretty(&export()).unwrap()
+fn export_json() -> String {
+    serde_json::to_string_pretty(&sample_export()).unwrap()
 }
 
-fn ask(file: PathBuf, keys: &[&str], head: Option<&str>) -> Result<String, String> {
-    let args = Verify {
+fn run_verify(file: PathBuf, keys: &[&str], head: Option<&str>) -> Result<String, String> {
+    let args = VerifyArgs {
         file,
         keys: keys.iter().map(|&k| k.to_owned()).collect(),
         head: head.map(str::to_owned),
@@ -219,12 +219,12 @@ fn ask(file: PathBuf, keys: &[&str], head: Option<&str>) -> Result<String, Strin
 }
 
 #[test]
-fn a_file_is_checked_and_what_that_rests_on_is_said() {
-    let folder = Folder::new();
-    let file = folder.file("a.json", &written());
-    let checked = checked();
-    let said = ask(file.clone(), &[], None).unwrap();
-    let said = named(&said.replace(&file.display().to_string(), "FILE"), &checked);
+fn verify_reports_keys_head_and_caveats() {
+    let dir = TestDir::new();
+    let file = dir.write_file("a.json", &export_json());
+    let verified = verified_chain();
+    let output = run_verify(file.clone(), &[], None).unwrap();
+    let output = mask_hashes(&output.replace(&file.display().to_string(), "FILE"), &verified);
     let expected = "\
 FILE: verified 3 attestations of store records/consumers
   entries   1 to 3, 1970-01-01T00:00:00Z to 1970-01-01T02:00:00Z
@@ -241,19 +241,19 @@ with the one in ConfigMap domicile-attestation-keys in the operator's namespace,
 Entries removed from the end cannot be detected from the file alone. Compare the head hash with the one in the operator's
 logs, or pass that hash with --head. When you verify the next export, pass this head hash with --since.
 ";
-    assert_eq!(squeeze(&said), squeeze(expected));
+    assert_eq!(normalize_whitespace(&output), normalize_whitespace(expected));
 
-    let pem = folder.file("key.pem", &key_of_seed(1).public_key().to_pem());
-    let by_file = ask(
+    let pem = dir.write_file("key.pem", &key_from_seed(1).public_key().to_pem());
+    let by_file = run_verify(
         file.clone(),
         &[&pem.display().to_string()],
-        Some(&checked[2].hash),
+        Some(&verified[2].hash),
     )
     .unwrap();
-    let by_id = ask(
+    let by_id = run_verify(
         file,
-        &[&key_of_seed(1).public_key().id().to_uppercase()],
-        Some(&checked[2].hash),
+        &[&key_from_seed(1).public_key().id().to_uppercase()],
+        Some(&verified[2].hash),
     )
     .unwrap();
     assert_eq!(by_file, by_id);
@@ -265,55 +265,55 @@ logs, or pass that hash with --head. When you verify the next export, pass this 
 }
 
 #[test]
-fn what_does_not_hold_is_refused_with_the_entry_and_the_reason() {
-    let folder = Folder::new();
-    let good = written();
-    let file = folder.file("a.json", &good);
-    let of = |keys: &[&str], head: Option<&str>| ask(file.clone(), keys, head).unwrap_err();
-    let why = of(&[&key_of_seed(3).public_key().id()], None);
+fn verify_rejects_invalid_export_with_entry_and_cause() {
+    let dir = TestDir::new();
+    let valid = export_json();
+    let file = dir.write_file("a.json", &valid);
+    let verify_error = |keys: &[&str], head: Option<&str>| run_verify(file.clone(), keys, head).unwrap_err();
+    let error = verify_error(&[&key_from_seed(3).public_key().id()], None);
     assert!(
-        why.contains("FAILED: entry 1 of the file (declared sequence number: 1): signed with key")
-            && why.ends_with("which is not one of the keys passed with --key"),
-        "{why}"
+        error.contains("FAILED: entry 1 of the file (declared sequence number: 1): signed with key")
+            && error.ends_with("which is not one of the keys passed with --key"),
+        "{error}"
     );
-    let why = of(&[], Some(&"0".repeat(64)));
-    assert!(why.contains("entries are missing at the end"), "{why}");
-    let why = of(&["nosuch.pem"], None);
-    assert!(why.contains("failed to read nosuch.pem"), "{why}");
-    let pem = folder.file(
+    let error = verify_error(&[], Some(&"0".repeat(64)));
+    assert!(error.contains("entries are missing at the end"), "{error}");
+    let error = verify_error(&["nosuch.pem"], None);
+    assert!(error.contains("failed to read nosuch.pem"), "{error}");
+    let pem = dir.write_file(
         "private.pem",
         "-----BEGIN PRIVATE KEY-----\n-----END PRIVATE KEY-----\n",
     );
-    assert!(of(&[&pem.display().to_string()], None).contains("not a valid Ed25519 public key"));
+    assert!(verify_error(&[&pem.display().to_string()], None).contains("not a valid Ed25519 public key"));
 
     // Corrupt the first character of the second entry's signature.
-    let mut changed = export();
-    let sig = &mut changed.entries[1].signatures[0].sig;
-    let other = if sig.starts_with('A') { "B" } else { "A" };
-    sig.replace_range(0..1, other);
-    let text = serde_json::to_string(&changed).unwrap();
-    let why = ask(folder.file("b.json", &text), &[], None).unwrap_err();
+    let mut tampered = sample_export();
+    let sig = &mut tampered.entries[1].signatures[0].sig;
+    let replacement = if sig.starts_with('A') { "B" } else { "A" };
+    sig.replace_range(0..1, replacement);
+    let text = serde_json::to_string(&tampered).unwrap();
+    let error = run_verify(dir.write_file("b.json", &text), &[], None).unwrap_err();
     assert!(
-        why.contains(
+        error.contains(
             "entry 2 of the file (declared sequence number: 2): the signature does not match"
         ),
-        "{why}"
+        "{error}"
     );
-    let why = ask(folder.file("c.json", "{}"), &[], None).unwrap_err();
+    let error = run_verify(dir.write_file("c.json", "{}"), &[], None).unwrap_err();
     assert!(
-        why.contains("the file is not an export of attestations"),
-        "{why}"
+        error.contains("the file is not an export of attestations"),
+        "{error}"
     );
-    let why = ask(folder.file("d.json", &good[..good.len() / 2]), &[], None).unwrap_err();
-    assert!(why.contains("or it was modified"), "{why}");
+    let error = run_verify(dir.write_file("d.json", &valid[..valid.len() / 2]), &[], None).unwrap_err();
+    assert!(error.contains("or it was modified"), "{error}");
 }
 
 /// Exports that auditors saved from the first release must remain verifiable.
 #[test]
-fn what_an_older_release_attested_is_still_read() {
+fn verifies_export_from_first_release() {
     let text = include_str!("../testdata/attestations-0.1.0.json");
-    let checked = check(text, &TrustAnchors::default()).unwrap();
-    let verdicts: Vec<ResidencyVerdict> = checked.iter().map(|c| c.content.verdict).collect();
+    let verified = verify_export(text, &TrustAnchors::default()).unwrap();
+    let verdicts: Vec<ResidencyVerdict> = verified.iter().map(|c| c.content.verdict).collect();
     assert_eq!(
         verdicts,
         [
@@ -322,18 +322,18 @@ fn what_an_older_release_attested_is_still_read() {
             ResidencyVerdict::Outside
         ]
     );
-    assert!(newest(&checked).contains("privacy request workers"));
+    assert!(render_latest(&verified).contains("privacy request workers"));
 }
 
 #[test]
-fn verification_as_json_reports_the_keys_and_fails_like_the_text() {
-    let folder = Folder::new();
-    let mut args = Verify {
-        file: folder.file("a.json", &written()),
-        ..Verify::default()
+fn json_verification_reports_keys_and_fails_on_wrong_head() {
+    let dir = TestDir::new();
+    let mut args = VerifyArgs {
+        file: dir.write_file("a.json", &export_json()),
+        ..VerifyArgs::default()
     };
     let document: Value =
-        serde_json::from_str(&verify_as(&args, OutputFormat::Json).unwrap()).unwrap();
+        serde_json::from_str(&verify_with_format(&args, OutputFormat::Json).unwrap()).unwrap();
     assert_eq!(
         document["verdicts"],
         json!({ "within": 2, "unknown": 0, "outside": 1 })
@@ -342,39 +342,39 @@ fn verification_as_json_reports_the_keys_and_fails_like_the_text() {
     assert_eq!(
         document["signedRanges"],
         json!([
-            { "key": key_of_seed(1).public_key().id(), "source": "file", "firstEntry": 1, "lastEntry": 2 },
-            { "key": key_of_seed(2).public_key().id(), "source": "rotation", "firstEntry": 3, "lastEntry": 3 },
+            { "key": key_from_seed(1).public_key().id(), "source": "file", "firstEntry": 1, "lastEntry": 2 },
+            { "key": key_from_seed(2).public_key().id(), "source": "rotation", "firstEntry": 3, "lastEntry": 3 },
         ])
     );
     assert_eq!(
         (&document["head"], &document["keysTrusted"]),
-        (&json!(checked()[2].hash), &json!(false))
+        (&json!(verified_chain()[2].hash), &json!(false))
     );
     args.head = Some("0".repeat(64));
-    assert!(verify_as(&args, OutputFormat::Json).is_err());
+    assert!(verify_with_format(&args, OutputFormat::Json).is_err());
 }
 
 #[test]
-fn attestations_as_json() {
-    let checked = checked();
-    let latest = json::latest(&checked);
+fn renders_attestations_as_json() {
+    let verified = verified_chain();
+    let latest = json::latest(&verified);
     assert_eq!(
         (&latest["entry"], &latest["verdict"]),
         (&json!(3), &json!("Outside"))
     );
     assert_eq!(latest["findings"][0]["place"]["region"], "us-west");
     assert_eq!(
-        json::list(&checked)["items"][1],
+        json::list(&verified)["items"][1],
         json!({
-            "entry": 2, "observedAt": "1970-01-01T01:00:00Z", "verdict": "Within", "findingCount": 2, "hash": checked[1].hash, "note": null,
+            "entry": 2, "observedAt": "1970-01-01T01:00:00Z", "verdict": "Within", "findingCount": 2, "hash": verified[1].hash, "note": null,
         })
     );
 }
 
 #[test]
-fn output_names_a_format_or_an_export_file() {
+fn output_flag_selects_format_or_export_file() {
     let destination = |all, output: &str| {
-        let args = Attest {
+        let args = AttestArgs {
             all,
             output: Some(output.into()),
         };

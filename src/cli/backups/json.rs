@@ -10,7 +10,7 @@ use domicile_api::{PrivacyDataStore, conditions, names};
 /// Returns one summary per store.
 pub(super) fn list(stores: &[PrivacyDataStore]) -> Value {
     let items = stores.iter().map(|store| {
-        let known = store.status.as_ref().and_then(|status| status.backup.as_ref());
+        let backup_status = store.status.as_ref().and_then(|status| status.backup.as_ref());
         let (backed_up, message) = backup_state(store);
         json!({
             "namespace": store.namespace(),
@@ -18,8 +18,8 @@ pub(super) fn list(stores: &[PrivacyDataStore]) -> Value {
             "enabled": store.spec.backup.is_some(),
             "backedUp": backed_up,
             "message": message,
-            "recoverableFrom": known.and_then(|known| known.earliest.as_ref()).map(|at| at.0),
-            "lastRestoreTestAt": known.and_then(|known| known.last_drill.as_ref()).map(|test| test.finished_at.0),
+            "recoverableFrom": backup_status.and_then(|backup_status| backup_status.earliest.as_ref()).map(|at| at.0),
+            "lastRestoreTestAt": backup_status.and_then(|backup_status| backup_status.last_drill.as_ref()).map(|test| test.finished_at.0),
         })
     });
     let items: Vec<Value> = items.collect();
@@ -29,35 +29,35 @@ pub(super) fn list(stores: &[PrivacyDataStore]) -> Value {
 /// Returns the backups of one store.
 pub(super) fn details(store: &PrivacyDataStore) -> Value {
     let status = store.status.clone().unwrap_or_default();
-    let known = status.backup.unwrap_or_default();
+    let backup_status = status.backup.unwrap_or_default();
     let spec = store.spec.backup.as_ref();
     let (backed_up, message) = backup_state(store);
-    let current = known.earliest.as_ref().zip(known.latest.as_ref());
-    let older = known
+    let current = backup_status.earliest.as_ref().zip(backup_status.latest.as_ref());
+    let older = backup_status
         .spans
         .iter()
-        .filter(|span| known.earliest.as_ref() != Some(&span.from));
+        .filter(|span| backup_status.earliest.as_ref() != Some(&span.from));
     let windows = current
         .into_iter()
         .chain(older.map(|span| (&span.from, &span.to)));
     let windows: Vec<Value> = windows
         .map(|(from, to)| json!({ "from": from.0, "to": to.0 }))
         .collect();
-    let backups = known.backups.iter();
+    let backups = backup_status.backups.iter();
     let backups: Vec<Value> = backups
         .map(|b| json!({ "id": b.id, "finishedAt": b.finished_at.0, "bytes": b.bytes }))
         .collect();
-    let running = known
+    let running = backup_status
         .wanted
         .as_ref()
         .map(|backup| json!({ "id": backup.id, "instance": backup.instance }));
-    let last_test = known.last_drill.as_ref().map(|test| {
+    let last_test = backup_status.last_drill.as_ref().map(|test| {
         json!({
             "finishedAt": test.finished_at.0,
             "passed": test.passed,
             "message": test.message,
             "rpoSeconds": test.lost_seconds,
-            "restore": test.record.as_ref().map(restore),
+            "restore": test.record.as_ref().map(restore_json),
         })
     });
     json!({
@@ -68,13 +68,13 @@ pub(super) fn details(store: &PrivacyDataStore) -> Value {
         "retentionDays": spec.map(|spec| spec.keep_days),
         "backedUp": backed_up,
         "message": message,
-        "note": known.message.as_ref().filter(|_| known.reason.is_none()),
+        "note": backup_status.message.as_ref().filter(|_| backup_status.reason.is_none()),
         "recoveryWindows": windows,
         "baseBackups": backups,
         "backupInProgress": running,
         "lastRestoreTest": last_test,
         "keysOnlyInSecret": has_unescrowed_keys(store).then(|| names::backup_keys(&store.name_any())),
-        "restoredFrom": status.restored.as_ref().map(restore),
+        "restoredFrom": status.restored.as_ref().map(restore_json),
     })
 }
 
@@ -84,15 +84,15 @@ fn backup_state(store: &PrivacyDataStore) -> (Option<bool>, Option<&str>) {
     if store.spec.backup.is_none() {
         return (Some(false), None);
     }
-    let mut all = store.status.iter().flat_map(|status| &status.conditions);
-    match all.find(|c| c.type_ == conditions::BACKED_UP) {
+    let mut store_conditions = store.status.iter().flat_map(|status| &status.conditions);
+    match store_conditions.find(|c| c.type_ == conditions::BACKED_UP) {
         None => (None, None),
         Some(condition) if condition.status == "True" => (Some(true), None),
         Some(condition) => (Some(false), Some(condition.message.as_str())),
     }
 }
 
-fn restore(record: &RestoreRecord) -> Value {
+fn restore_json(record: &RestoreRecord) -> Value {
     json!({
         "store": record.store,
         "lastCommit": record.last_commit.as_ref().map(|at| at.0),

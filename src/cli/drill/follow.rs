@@ -16,44 +16,44 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::screen::Screen;
-use super::view::{Scene, conclusion, ended, facts, has_begun, result_json, title};
+use super::view::{DrillState, render_result, final_verdict, progress_lines, has_started, result_json, title};
 use crate::cli::output::print_json;
-use crate::cli::status::ask;
+use crate::cli::status::fetch_pod_status;
 use domicile_api::drill_progress::Progress;
 use domicile_api::failover_drill::DrillVerdict;
 use domicile_api::{FailoverDrill, PrivacyDataStore};
 use domicile_operator::store::primary;
 
 /// Interval between progress requests to the drill's client pod.
-const PAUSE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time within which a running operator is expected to reconcile a new drill.
-const TAKEN_UP: Duration = Duration::from_secs(10);
+const FIRST_RECONCILE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The reason why monitoring ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(super) enum MonitorOutcome {
     /// The drill has ended and its resources are removed.
     Ended(DrillVerdict),
     /// The user interrupted the drill before it started, and the FailoverDrill was deleted.
-    NeverBegun,
+    Canceled,
     /// The user interrupted twice. The operator stops the drill in the background.
-    Left,
+    Detached,
 }
 
 /// The result of the latest poll of the drill's client pod, or `None` before the first poll.
-type Answer = Option<Result<Progress, String>>;
+type ProgressUpdate = Option<Result<Progress, String>>;
 
 /// Displays the progress of one drill.
-pub(super) struct Follower {
+pub(super) struct DrillMonitor {
     client: Client,
     namespace: String,
     drills: Api<FailoverDrill>,
     stores: Api<PrivacyDataStore>,
-    scene: Scene,
+    state: DrillState,
     screen: Screen,
 }
 
-impl Follower {
+impl DrillMonitor {
     /// Creates a monitor for a newly created drill.
     pub(super) fn new(
         client: Client,
@@ -67,59 +67,59 @@ impl Follower {
             stores: Api::namespaced(client.clone(), namespace),
             client,
             namespace: namespace.to_owned(),
-            scene: Scene {
+            state: DrillState {
                 drill,
                 primary: primary::current(store).map(|l| l.name.to_owned()),
-                client: None,
-                trouble: None,
-                ending: false,
-                overdue: false,
+                progress: None,
+                progress_error: None,
+                stopping: false,
+                reconcile_overdue: false,
             },
             screen,
         }
     }
 
     /// Updates the screen until the drill ends or the user interrupts it.
-    pub(super) async fn follow(mut self, mut interrupts: Signal) -> anyhow::Result<Outcome> {
+    pub(super) async fn run(mut self, mut interrupts: Signal) -> anyhow::Result<MonitorOutcome> {
         self.screen
-            .conclude(&format!("{}\n", title(&self.scene.drill)));
-        let store = self.scene.drill.spec.store_ref.name.clone();
-        let mut drills = changes(&self.drills, &self.scene.drill.name_any());
-        let mut stores = changes(&self.stores, &store);
-        let (answers, mut answered) = watch::channel(Answer::None);
+            .print_permanent(&format!("{}\n", title(&self.state.drill)));
+        let store = self.state.drill.spec.store_ref.name.clone();
+        let mut drills = watch_by_name(&self.drills, &self.state.drill.name_any());
+        let mut stores = watch_by_name(&self.stores, &store);
+        let (progress_tx, mut progress_rx) = watch::channel(ProgressUpdate::None);
         // Moved into the polling task once the name of the client pod is known.
-        let mut answers = Some(answers);
-        let taken_up = tokio::time::sleep_until(Instant::now() + TAKEN_UP);
-        tokio::pin!(taken_up);
+        let mut progress_tx = Some(progress_tx);
+        let reconcile_deadline = tokio::time::sleep_until(Instant::now() + FIRST_RECONCILE_TIMEOUT);
+        tokio::pin!(reconcile_deadline);
         loop {
-            if let Some(verdict) = ended(&self.scene.drill) {
-                self.screen.conclude(&conclusion(&self.scene, verdict));
+            if let Some(verdict) = final_verdict(&self.state.drill) {
+                self.screen.print_permanent(&render_result(&self.state, verdict));
                 if matches!(self.screen, Screen::Stderr(_)) {
-                    print_json(&result_json(&self.scene.drill))?;
+                    print_json(&result_json(&self.state.drill))?;
                 }
-                return Ok(Outcome::Ended(verdict));
+                return Ok(MonitorOutcome::Ended(verdict));
             }
-            if let Some(run) = self.client_to_ask()
-                && let Some(answers) = answers.take()
+            if let Some(pod) = self.client_pod()
+                && let Some(progress_tx) = progress_tx.take()
             {
-                tokio::spawn(keep_asking(
+                tokio::spawn(poll_progress(
                     self.client.clone(),
                     self.namespace.clone(),
-                    run,
-                    answers,
+                    pod,
+                    progress_tx,
                 ));
             }
-            self.screen.show(&facts(&self.scene));
+            self.screen.update(&progress_lines(&self.state));
             tokio::select! {
-                change = drills.next() => self.take_drill(change)?,
-                change = stores.next() => self.take_store(change),
-                Ok(()) = answered.changed() => {
-                    let answer = answered.borrow_and_update().clone();
-                    self.take_answer(answer);
+                event = drills.next() => self.on_drill_event(event)?,
+                event = stores.next() => self.on_store_event(event),
+                Ok(()) = progress_rx.changed() => {
+                    let update = progress_rx.borrow_and_update().clone();
+                    self.on_progress(update);
                 }
-                () = &mut taken_up, if !self.scene.overdue => self.scene.overdue = true,
+                () = &mut reconcile_deadline, if !self.state.reconcile_overdue => self.state.reconcile_overdue = true,
                 _ = interrupts.recv() => {
-                    if let Some(outcome) = self.interrupted().await? {
+                    if let Some(outcome) = self.on_interrupt().await? {
                         return Ok(outcome);
                     }
                 }
@@ -128,24 +128,24 @@ impl Follower {
     }
 
     /// Returns the name of the drill's client pod, once the drill has started.
-    fn client_to_ask(&self) -> Option<String> {
-        let begun = has_begun(&self.scene.drill);
-        let status = self.scene.drill.status.as_ref()?;
-        status.run.clone().filter(|_| begun)
+    fn client_pod(&self) -> Option<String> {
+        let started = has_started(&self.state.drill);
+        let status = self.state.drill.status.as_ref()?;
+        status.run.clone().filter(|_| started)
     }
 
-    fn take_drill(&mut self, change: Change<FailoverDrill>) -> anyhow::Result<()> {
-        match change {
-            Some(Ok(Some(drill))) if drill.uid() == self.scene.drill.uid() => {
-                self.scene.drill = drill;
+    fn on_drill_event(&mut self, event: WatchItem<FailoverDrill>) -> anyhow::Result<()> {
+        match event {
+            Some(Ok(Some(drill))) if drill.uid() == self.state.drill.uid() => {
+                self.state.drill = drill;
             }
             Some(Ok(_)) => {
                 bail!("the FailoverDrill was deleted: the operator stops the drill and cleans up")
             }
             // The watcher retries transient errors by itself.
-            Some(Err(why)) => {
-                if let Some(refusal) = refusal(why) {
-                    return Err(refusal)
+            Some(Err(watch_error)) => {
+                if let Some(error) = permanent_error(watch_error) {
+                    return Err(error)
                         .context("failed to watch the drill, which continues to run");
                 }
             }
@@ -154,62 +154,62 @@ impl Follower {
         Ok(())
     }
 
-    fn take_store(&mut self, change: Change<PrivacyDataStore>) {
-        if let Some(Ok(Some(store))) = change {
-            self.scene.primary = primary::current(&store).map(|l| l.name.to_owned());
+    fn on_store_event(&mut self, event: WatchItem<PrivacyDataStore>) {
+        if let Some(Ok(Some(store))) = event {
+            self.state.primary = primary::current(&store).map(|l| l.name.to_owned());
         }
     }
 
-    fn take_answer(&mut self, answer: Answer) {
-        match answer {
+    fn on_progress(&mut self, update: ProgressUpdate) {
+        match update {
             Some(Ok(progress)) => {
-                self.scene.client = Some(progress);
-                self.scene.trouble = None;
+                self.state.progress = Some(progress);
+                self.state.progress_error = None;
             }
             // Errors are expected after the client pod is removed, so keep one only if no progress
             // has arrived yet.
-            Some(Err(why)) if self.scene.client.is_none() => self.scene.trouble = Some(why),
+            Some(Err(error)) if self.state.progress.is_none() => self.state.progress_error = Some(error),
             _ => {}
         }
     }
 
     /// Handles Ctrl-C by deleting or suspending the drill. Returns `Some` if monitoring should end.
-    async fn interrupted(&mut self) -> anyhow::Result<Option<Outcome>> {
-        let name = self.scene.drill.name_any();
-        if self.scene.ending {
-            self.screen.conclude(&format!(
+    async fn on_interrupt(&mut self) -> anyhow::Result<Option<MonitorOutcome>> {
+        let name = self.state.drill.name_any();
+        if self.state.stopping {
+            self.screen.print_permanent(&format!(
                 "The operator stops the drill and cleans up in the background. Check its status with: kubectl -n {} get fdr {name}\n",
                 self.namespace
             ));
-            return Ok(Some(Outcome::Left));
+            return Ok(Some(MonitorOutcome::Detached));
         }
-        if self.deleted_unbegun().await? {
+        if self.delete_if_not_started().await? {
             self.screen
-                .conclude("The drill had not started and was deleted. No fault was injected.\n");
-            return Ok(Some(Outcome::NeverBegun));
+                .print_permanent("The drill had not started and was deleted. No fault was injected.\n");
+            return Ok(Some(MonitorOutcome::Canceled));
         }
         let patch = json!({ "spec": { "suspend": true } });
         self.drills
             .patch(&name, &PatchParams::default(), &Patch::Merge(patch))
             .await
             .with_context(|| format!("failed to suspend the drill, which continues to run (delete FailoverDrill {name} to stop it)"))?;
-        self.scene.ending = true;
+        self.state.stopping = true;
         Ok(None)
     }
 
     /// Deletes the drill unless it has started, and returns whether it was deleted. The
     /// `resourceVersion` precondition protects a drill that starts concurrently.
-    async fn deleted_unbegun(&mut self) -> anyhow::Result<bool> {
-        let name = self.scene.drill.name_any();
-        while !has_begun(&self.scene.drill) {
-            let only = DeleteParams::default().preconditions(Preconditions {
-                uid: self.scene.drill.uid(),
-                resource_version: self.scene.drill.resource_version(),
+    async fn delete_if_not_started(&mut self) -> anyhow::Result<bool> {
+        let name = self.state.drill.name_any();
+        while !has_started(&self.state.drill) {
+            let params = DeleteParams::default().preconditions(Preconditions {
+                uid: self.state.drill.uid(),
+                resource_version: self.state.drill.resource_version(),
             });
-            match self.drills.delete(&name, &only).await {
+            match self.drills.delete(&name, &params).await {
                 Ok(_) => return Ok(true),
                 Err(Error::Api(status)) if status.is_conflict() => {
-                    self.scene.drill = self.drills.get(&name).await?;
+                    self.state.drill = self.drills.get(&name).await?;
                 }
                 // A user who cannot delete the drill may still be allowed to suspend it.
                 Err(_) => return Ok(false),
@@ -220,10 +220,10 @@ impl Follower {
 }
 
 /// An item of a watch stream: the object, `Ok(None)` if it was deleted, or the watch error.
-type Change<K> = Option<Result<Option<K>, watcher::Error>>;
+type WatchItem<K> = Option<Result<Option<K>, watcher::Error>>;
 
 /// Streams the current state of an object and every later change.
-fn changes<K>(
+fn watch_by_name<K>(
     api: &Api<K>,
     name: &str,
 ) -> impl Stream<Item = Result<Option<K>, watcher::Error>> + Unpin + use<K>
@@ -236,8 +236,8 @@ where
 }
 
 /// Returns the underlying API error if retrying cannot help (401, 403 or 404).
-fn refusal(why: watcher::Error) -> Option<Error> {
-    let error = match why {
+fn permanent_error(watch_error: watcher::Error) -> Option<Error> {
+    let error = match watch_error {
         watcher::Error::InitialListFailed(error)
         | watcher::Error::WatchStartFailed(error)
         | watcher::Error::WatchFailed(error) => error,
@@ -247,15 +247,15 @@ fn refusal(why: watcher::Error) -> Option<Error> {
 }
 
 /// Polls the drill's client pod until the receiver is dropped.
-async fn keep_asking(
+async fn poll_progress(
     client: Client,
     namespace: String,
-    run: String,
-    answers: watch::Sender<Answer>,
+    pod: String,
+    progress_tx: watch::Sender<ProgressUpdate>,
 ) {
-    while !answers.is_closed() {
-        let answer = ask::<Progress>(&client, &namespace, &run).await;
-        answers.send_replace(Some(answer));
-        tokio::time::sleep(PAUSE).await;
+    while !progress_tx.is_closed() {
+        let update = fetch_pod_status::<Progress>(&client, &namespace, &pod).await;
+        progress_tx.send_replace(Some(update));
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

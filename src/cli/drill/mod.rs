@@ -17,10 +17,10 @@ use kube::{Api, Client, Error};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::output::OutputFormat;
-use super::status::get;
+use super::status::get_store;
 use domicile_api::FailoverDrill;
 use domicile_api::failover_drill::{DrillFault, DrillVerdict, FaultKind};
-use follow::{Follower, Outcome};
+use follow::{DrillMonitor, MonitorOutcome};
 use screen::Screen;
 
 /// Options of `drill`.
@@ -29,7 +29,7 @@ use screen::Screen;
 pub struct DrillArgs {
     /// Fault to inject.
     #[arg(long, value_enum, default_value = "pod-killed")]
-    pub fault: FaultName,
+    pub fault: FaultArg,
     /// Seconds for which instances stay frozen (5 to 600). Applies to the faults `frozen`, `zone-lost` and `region-lost`. Defaults to 60.
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(i32).range(5..=600))]
     pub seconds: Option<i32>,
@@ -62,7 +62,7 @@ pub struct DrillArgs {
 
 /// A fault, as it is typed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum FaultName {
+pub enum FaultArg {
     /// Delete the primary pod without a grace period.
     PodKilled,
     /// Request a switchover, as for planned maintenance.
@@ -75,14 +75,14 @@ pub enum FaultName {
     RegionLost,
 }
 
-impl From<FaultName> for FaultKind {
-    fn from(name: FaultName) -> Self {
+impl From<FaultArg> for FaultKind {
+    fn from(name: FaultArg) -> Self {
         match name {
-            FaultName::PodKilled => Self::PodKilled,
-            FaultName::HandOver => Self::HandOver,
-            FaultName::Frozen => Self::Frozen,
-            FaultName::ZoneLost => Self::ZoneLost,
-            FaultName::RegionLost => Self::RegionLost,
+            FaultArg::PodKilled => Self::PodKilled,
+            FaultArg::HandOver => Self::HandOver,
+            FaultArg::Frozen => Self::Frozen,
+            FaultArg::ZoneLost => Self::ZoneLost,
+            FaultArg::RegionLost => Self::RegionLost,
         }
     }
 }
@@ -99,7 +99,7 @@ impl DrillArgs {
 }
 
 /// Exit status for a drill with the verdict `Failed`.
-const FAILED: u8 = 3;
+const EXIT_DRILL_FAILED: u8 = 3;
 
 /// Asks for confirmation, creates the drill and monitors it until it ends.
 pub async fn run(
@@ -108,18 +108,18 @@ pub async fn run(
     store: &str,
     args: DrillArgs,
 ) -> anyhow::Result<ExitCode> {
-    let broken = get(&client, namespace, store).await?;
-    let costs = question::costs(&broken, &args);
-    let terminal = std::io::stdout().is_terminal();
+    let target_store = get_store(&client, namespace, store).await?;
+    let impact = question::describe_impact(&target_store, &args);
+    let is_terminal = std::io::stdout().is_terminal();
     if !args.yes {
-        if !(terminal && std::io::stdin().is_terminal()) {
-            eprint!("{costs}");
+        if !(is_terminal && std::io::stdin().is_terminal()) {
+            eprint!("{impact}");
             bail!(
                 "drill not started: cannot ask for confirmation without a terminal; pass --yes to confirm"
             );
         }
-        eprint!("{costs}");
-        if !question::agreed()? {
+        eprint!("{impact}");
+        if !question::confirm()? {
             eprintln!("Canceled. No drill was started.");
             return Ok(ExitCode::FAILURE);
         }
@@ -127,31 +127,31 @@ pub async fn run(
     // Handle SIGINT from here on, so that interrupting the command also stops the drill.
     let interrupts = signal(SignalKind::interrupt())?;
     let drills: Api<FailoverDrill> = Api::namespaced(client.clone(), namespace);
-    let made = drills
-        .create(&PostParams::default(), &question::drill(store, &args)?)
+    let created = drills
+        .create(&PostParams::default(), &question::build_drill(store, &args)?)
         .await
-        .map_err(|why| not_made(why, args.name.as_deref()))?;
+        .map_err(|error| explain_create_error(error, args.name.as_deref()))?;
     let screen = match args.output {
-        OutputFormat::Text => Screen::new(terminal),
+        OutputFormat::Text => Screen::new(is_terminal),
         OutputFormat::Json => Screen::Stderr(Vec::new()),
     };
-    let follower = Follower::new(client, namespace, &broken, made, screen);
-    let outcome = Box::pin(follower.follow(interrupts)).await?;
-    Ok(code(outcome))
+    let drill_monitor = DrillMonitor::new(client, namespace, &target_store, created, screen);
+    let outcome = Box::pin(drill_monitor.run(interrupts)).await?;
+    Ok(exit_code(outcome))
 }
 
 /// Maps the outcome to an exit status, which is 0 only if the drill passed.
-fn code(outcome: Outcome) -> ExitCode {
+fn exit_code(outcome: MonitorOutcome) -> ExitCode {
     match outcome {
-        Outcome::Ended(DrillVerdict::Passed) => ExitCode::SUCCESS,
-        Outcome::Ended(DrillVerdict::Failed) => ExitCode::from(FAILED),
-        Outcome::Ended(_) | Outcome::NeverBegun | Outcome::Left => ExitCode::FAILURE,
+        MonitorOutcome::Ended(DrillVerdict::Passed) => ExitCode::SUCCESS,
+        MonitorOutcome::Ended(DrillVerdict::Failed) => ExitCode::from(EXIT_DRILL_FAILED),
+        MonitorOutcome::Ended(_) | MonitorOutcome::Canceled | MonitorOutcome::Detached => ExitCode::FAILURE,
     }
 }
 
 /// Adds a remedy to the errors that creating a FailoverDrill commonly returns.
-fn not_made(why: Error, name: Option<&str>) -> anyhow::Error {
-    match &why {
+fn explain_create_error(error: Error, name: Option<&str>) -> anyhow::Error {
+    match &error {
         // The store was just read, so this is the right cluster and only this CRD is missing.
         Error::Api(status) if status.code == 404 && status.reason != "NotFound" => anyhow!(
             "the FailoverDrill CRD is not installed in this cluster: upgrade Domicile, including its CRDs"
@@ -160,7 +160,7 @@ fn not_made(why: Error, name: Option<&str>) -> anyhow::Error {
             "FailoverDrill {} already exists and cannot be run again: choose a different --name, or omit the flag",
             name.unwrap_or_default()
         ),
-        _ => why.into(),
+        _ => error.into(),
     }
 }
 
@@ -170,42 +170,42 @@ mod tests {
     use kube::core::Status;
 
     #[test]
-    fn only_a_drill_that_has_passed_ends_well() {
-        let all = [
-            (Outcome::Ended(DrillVerdict::Passed), 0),
-            (Outcome::Ended(DrillVerdict::Failed), 3),
-            (Outcome::Ended(DrillVerdict::Stopped), 1),
-            (Outcome::Ended(DrillVerdict::Unclear), 1),
-            (Outcome::Ended(DrillVerdict::Skipped), 1),
-            (Outcome::NeverBegun, 1),
-            (Outcome::Left, 1),
+    fn exit_code_is_zero_only_for_passed_drill() {
+        let cases = [
+            (MonitorOutcome::Ended(DrillVerdict::Passed), 0),
+            (MonitorOutcome::Ended(DrillVerdict::Failed), 3),
+            (MonitorOutcome::Ended(DrillVerdict::Stopped), 1),
+            (MonitorOutcome::Ended(DrillVerdict::Unclear), 1),
+            (MonitorOutcome::Ended(DrillVerdict::Skipped), 1),
+            (MonitorOutcome::Canceled, 1),
+            (MonitorOutcome::Detached, 1),
         ];
-        for (outcome, wanted) in all {
-            assert_eq!(code(outcome), ExitCode::from(wanted), "{outcome:?}");
+        for (outcome, expected) in cases {
+            assert_eq!(exit_code(outcome), ExitCode::from(expected), "{outcome:?}");
         }
     }
 
     #[test]
-    fn a_drill_that_can_not_be_made_says_what_to_do() {
-        let refused = |code, reason: &str, message: &str| {
+    fn create_errors_include_remedy() {
+        let create_error = |code, reason: &str, message: &str| {
             let status = Status::failure(message, reason).with_code(code);
-            let why = not_made(Error::Api(status.boxed()), Some("first"));
-            crate::cli::errors::words(&why)
+            let error = explain_create_error(Error::Api(status.boxed()), Some("first"));
+            crate::cli::errors::format_error(&error)
         };
-        let unknown = refused(404, "Failed to parse error data", "404 page not found");
+        let missing_crd = create_error(404, "Failed to parse error data", "404 page not found");
         assert!(
-            unknown.contains("upgrade Domicile, including its CRDs"),
-            "{unknown}"
+            missing_crd.contains("upgrade Domicile, including its CRDs"),
+            "{missing_crd}"
         );
-        let taken = refused(409, "AlreadyExists", "\"first\" already exists");
+        let conflict = create_error(409, "AlreadyExists", "\"first\" already exists");
         assert!(
-            taken.starts_with("FailoverDrill first already exists"),
-            "{taken}"
+            conflict.starts_with("FailoverDrill first already exists"),
+            "{conflict}"
         );
         let message = "failoverdrills.domicile.dev is forbidden: User \"eve\" cannot create resource \"failoverdrills\" in API group \
                        \"domicile.dev\" in the namespace \"records\"";
         assert_eq!(
-            refused(403, "Forbidden", message),
+            create_error(403, "Forbidden", message),
             "user eve is not allowed to create FailoverDrills in namespace records; the ClusterRole domicile-drills grants this permission"
         );
     }

@@ -12,7 +12,7 @@ use domicile_operator::store::primary;
 use domicile_rules::drill::forecast;
 
 /// Describes the fault, its impact on clients and the expected result.
-pub(super) fn costs(store: &PrivacyDataStore, args: &DrillArgs) -> String {
+pub(super) fn describe_impact(store: &PrivacyDataStore, args: &DrillArgs) -> String {
     let name = format!(
         "{}/{}",
         store.namespace().unwrap_or_default(),
@@ -20,60 +20,60 @@ pub(super) fn costs(store: &PrivacyDataStore, args: &DrillArgs) -> String {
     );
     let primary = primary::current(store).map_or_else(String::new, |l| format!(" {}", l.name));
     let fault = args.fault();
-    let lasts = fault.duration().unwrap_or_default().as_secs();
-    let done = match fault.kind {
+    let duration_secs = fault.duration().unwrap_or_default().as_secs();
+    let fault_description = match fault.kind {
         FaultKind::PodKilled => format!("the pod of the primary{primary} is killed"),
         FaultKind::HandOver => format!("a switchover from the primary{primary} is requested"),
         FaultKind::Frozen => {
-            format!("the primary{primary} is frozen for {lasts} s, and its sessions hang")
+            format!("the primary{primary} is frozen for {duration_secs} s, and its sessions hang")
         }
         FaultKind::ZoneLost => {
-            format!("all instances in the zone of the primary{primary} are frozen for {lasts} s")
+            format!("all instances in the zone of the primary{primary} are frozen for {duration_secs} s")
         }
         FaultKind::RegionLost => {
-            format!("all instances in the region of the primary{primary} are frozen for {lasts} s")
+            format!("all instances in the region of the primary{primary} are frozen for {duration_secs} s")
         }
     };
     let expected = match forecast(store, &fault) {
         Ok(expected) => format!("Expected result: {expected}."),
-        Err(why) => {
+        Err(reason) => {
             format!(
-                "In the store's current state, the drill would fail without injecting the fault: {why}."
+                "In the store's current state, the drill would fail without injecting the fault: {reason}."
             )
         }
     };
-    let asked = args.workflow.as_ref().map_or_else(String::new, |workflow| {
+    let requests_note = args.workflow.as_ref().map_or_else(String::new, |workflow| {
         format!(
             "The drill also submits {} erasure requests for synthetic data subjects to a shadow copy of RightsWorkflow {workflow}.\n",
             args.requests
         )
     });
     format!(
-        "This drill injects a fault into store {name}: {done}.\n\
+        "This drill injects a fault into store {name}: {fault_description}.\n\
          During the drill, {} rows per second are committed to a temporary database.\n\
          The impact is that of a real failover: client sessions are disconnected, and writes stop for up to a few seconds.\n\
          The drill does not read or write your data.\n\
-         {asked}\
+         {requests_note}\
          {expected}\n\n",
         args.commits_per_second
     )
 }
 
 /// Prompts on the terminal and returns whether the user confirmed.
-pub(super) fn agreed() -> anyhow::Result<bool> {
+pub(super) fn confirm() -> anyhow::Result<bool> {
     eprint!("Start the drill? [y/N] ");
-    let mut answer = String::new();
-    let read = std::io::stdin().read_line(&mut answer);
-    read.context("failed to read the confirmation from standard input")?;
-    Ok(is_yes(&answer))
+    let mut input = String::new();
+    let result = std::io::stdin().read_line(&mut input);
+    result.context("failed to read the confirmation from standard input")?;
+    Ok(is_yes(&input))
 }
 
-fn is_yes(answer: &str) -> bool {
-    ["y", "yes"].contains(&answer.trim().to_lowercase().as_str())
+fn is_yes(input: &str) -> bool {
+    ["y", "yes"].contains(&input.trim().to_lowercase().as_str())
 }
 
 /// Builds the `FailoverDrill` that the flags describe.
-pub(super) fn drill(store: &str, args: &DrillArgs) -> anyhow::Result<FailoverDrill> {
+pub(super) fn build_drill(store: &str, args: &DrillArgs) -> anyhow::Result<FailoverDrill> {
     // Deserialize from JSON, so that all other fields get their defaults.
     let mut spec = json!({
         "storeRef": { "name": store },
@@ -84,8 +84,8 @@ pub(super) fn drill(store: &str, args: &DrillArgs) -> anyhow::Result<FailoverDri
     });
     if let Some(workflow) = &args.workflow {
         spec["workflowRef"] = json!({ "name": workflow });
-        let within = (args.requests / 100).clamp(60, 900);
-        spec["spike"] = json!({ "requests": args.requests, "withinSeconds": within });
+        let within_seconds = (args.requests / 100).clamp(60, 900);
+        spec["spike"] = json!({ "requests": args.requests, "withinSeconds": within_seconds });
     }
     let mut drill = FailoverDrill::new("", serde_json::from_value(spec)?);
     drill.metadata.name.clone_from(&args.name);
@@ -98,9 +98,9 @@ pub(super) fn drill(store: &str, args: &DrillArgs) -> anyhow::Result<FailoverDri
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::drill::FaultName;
+    use crate::cli::drill::FaultArg;
 
-    pub(super) fn args(fault: FaultName) -> DrillArgs {
+    pub(super) fn args(fault: FaultArg) -> DrillArgs {
         DrillArgs {
             fault,
             seconds: None,
@@ -126,9 +126,9 @@ mod tests {
     }
 
     #[test]
-    fn one_is_told_what_it_costs() {
-        let said = costs(&store(), &args(FaultName::PodKilled));
-        let lines: Vec<&str> = said.lines().collect();
+    fn describes_impact_of_each_fault() {
+        let output = describe_impact(&store(), &args(FaultArg::PodKilled));
+        let lines: Vec<&str> = output.lines().collect();
         assert_eq!(
             lines[..4],
             [
@@ -143,43 +143,43 @@ mod tests {
             lines[4].starts_with(
                 "In the store's current state, the drill would fail without injecting the fault: "
             ),
-            "{said}"
+            "{output}"
         );
-        let said = costs(&store(), &args(FaultName::HandOver));
+        let output = describe_impact(&store(), &args(FaultArg::HandOver));
         assert!(
-            said.contains("a switchover from the primary consumers-1 is requested."),
-            "{said}"
+            output.contains("a switchover from the primary consumers-1 is requested."),
+            "{output}"
         );
         let frozen = DrillArgs {
             seconds: Some(20),
-            ..args(FaultName::Frozen)
+            ..args(FaultArg::Frozen)
         };
-        let said = costs(&store(), &frozen);
+        let output = describe_impact(&store(), &frozen);
         assert!(
-            said.contains("consumers-1 is frozen for 20 s, and its sessions hang."),
-            "{said}"
+            output.contains("consumers-1 is frozen for 20 s, and its sessions hang."),
+            "{output}"
         );
     }
 
     #[test]
-    fn only_yes_is_a_yes() {
-        for (answer, yes) in [
+    fn accepts_only_y_or_yes() {
+        for (input, expected) in [
             ("y\n", true),
             ("Yes\n", true),
             ("\n", false),
             ("", false),
             ("yesterday\n", false),
         ] {
-            assert_eq!(is_yes(answer), yes, "{answer:?}");
+            assert_eq!(is_yes(input), expected, "{input:?}");
         }
     }
 
     #[test]
-    fn the_drill_is_as_it_was_asked_for() {
-        let asked = drill("consumers", &args(FaultName::HandOver)).unwrap();
-        assert_eq!(asked.metadata.generate_name.as_deref(), Some("consumers-"));
-        assert_eq!(asked.metadata.name, None);
-        let spec = &asked.spec;
+    fn builds_drill_from_flags() {
+        let drill = build_drill("consumers", &args(FaultArg::HandOver)).unwrap();
+        assert_eq!(drill.metadata.generate_name.as_deref(), Some("consumers-"));
+        assert_eq!(drill.metadata.name, None);
+        let spec = &drill.spec;
         assert_eq!(spec.store_ref.name, "consumers");
         assert_eq!(spec.purpose.as_deref(), Some("Plan 4.2"));
         assert_eq!(spec.fault.kind, FaultKind::HandOver);
@@ -188,26 +188,26 @@ mod tests {
         assert_eq!(spec.schedule, None);
         let named = DrillArgs {
             name: Some("first".into()),
-            ..args(FaultName::PodKilled)
+            ..args(FaultArg::PodKilled)
         };
-        let asked = drill("consumers", &named).unwrap().metadata;
+        let drill = build_drill("consumers", &named).unwrap().metadata;
         assert_eq!(
-            (asked.name.as_deref(), asked.generate_name),
+            (drill.name.as_deref(), drill.generate_name),
             (Some("first"), None)
         );
     }
 
     #[test]
-    fn invented_people_ask_a_twin() {
-        let mut args = args(FaultName::PodKilled);
+    fn workflow_flag_adds_synthetic_erasure_requests() {
+        let mut args = args(FaultArg::PodKilled);
         args.workflow = Some("consumers".into());
         args.requests = 20_000;
-        let made = drill("consumers", &args).unwrap().spec;
-        assert_eq!(made.workflow_ref.unwrap().name, "consumers");
-        let spike = made.spike.unwrap();
+        let spec = build_drill("consumers", &args).unwrap().spec;
+        assert_eq!(spec.workflow_ref.unwrap().name, "consumers");
+        let spike = spec.spike.unwrap();
         assert_eq!((spike.requests, spike.within_seconds), (20_000, 200));
-        let said = costs(&store(), &args);
-        let asked = "20000 erasure requests for synthetic data subjects to a shadow copy of RightsWorkflow consumers.\n";
-        assert!(said.contains(asked), "{said}");
+        let output = describe_impact(&store(), &args);
+        let expected = "20000 erasure requests for synthetic data subjects to a shadow copy of RightsWorkflow consumers.\n";
+        assert!(output.contains(expected), "{output}");
     }
 }

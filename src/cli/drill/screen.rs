@@ -2,10 +2,10 @@
 
 use std::io::Write as _;
 
-use super::view::Fact;
+use super::view::StatusLine;
 
 /// Returns the ANSI sequence that erases the previous `lines` lines.
-fn up(lines: usize) -> String {
+fn erase_lines(lines: usize) -> String {
     match lines {
         0 => String::new(),
         lines => format!("\x1b[{lines}F\x1b[J"),
@@ -14,8 +14,8 @@ fn up(lines: usize) -> String {
 
 /// Disables line wrapping, which would make the number of lines to erase differ from the number
 /// drawn.
-const CUT: &str = "\x1b[?7l";
-const WRAP: &str = "\x1b[?7h";
+const DISABLE_WRAP: &str = "\x1b[?7l";
+const ENABLE_WRAP: &str = "\x1b[?7h";
 
 /// The destination of the progress output.
 #[derive(Debug)]
@@ -23,14 +23,14 @@ pub(super) enum Screen {
     /// A terminal, with the number of lines in the last frame.
     Terminal(usize),
     /// A pipe or file, with the last line printed for each label.
-    Pipe(Vec<Fact>),
+    Pipe(Vec<StatusLine>),
     /// Like `Pipe`, but on standard error, because standard output is reserved for JSON.
-    Stderr(Vec<Fact>),
+    Stderr(Vec<StatusLine>),
 }
 
 impl Screen {
-    pub(super) fn new(terminal: bool) -> Self {
-        if terminal {
+    pub(super) fn new(is_terminal: bool) -> Self {
+        if is_terminal {
             Self::Terminal(0)
         } else {
             Self::Pipe(Vec::new())
@@ -38,15 +38,15 @@ impl Screen {
     }
 
     /// Displays the current status lines.
-    pub(super) fn show(&mut self, facts: &[Fact]) {
-        let text = self.drawn(facts);
+    pub(super) fn update(&mut self, status_lines: &[StatusLine]) {
+        let text = self.next_frame(status_lines);
         self.print(&text);
     }
 
     /// Erases the current frame and prints `text` permanently.
-    pub(super) fn conclude(&mut self, text: &str) {
+    pub(super) fn print_permanent(&mut self, text: &str) {
         if let Self::Terminal(lines) = self {
-            write(&up(std::mem::take(lines)));
+            write_stdout(&erase_lines(std::mem::take(lines)));
         }
         self.print(text);
     }
@@ -55,26 +55,26 @@ impl Screen {
         if matches!(self, Self::Stderr(_)) {
             let _ = std::io::stderr().write_all(text.as_bytes());
         } else {
-            write(text);
+            write_stdout(text);
         }
     }
 
-    fn drawn(&mut self, facts: &[Fact]) -> String {
-        let line = |fact: &Fact| format!("{}\n", fact.line());
+    fn next_frame(&mut self, status_lines: &[StatusLine]) -> String {
+        let format_line = |status_line: &StatusLine| format!("{}\n", status_line.render());
         match self {
             Self::Terminal(lines) => {
-                let before = up(std::mem::replace(lines, facts.len()));
-                let text: String = facts.iter().map(line).collect();
-                format!("{before}{CUT}{text}{WRAP}")
+                let erase = erase_lines(std::mem::replace(lines, status_lines.len()));
+                let text: String = status_lines.iter().map(format_line).collect();
+                format!("{erase}{DISABLE_WRAP}{text}{ENABLE_WRAP}")
             }
-            Self::Pipe(said) | Self::Stderr(said) => {
-                let news = facts.iter().filter(|f| f.stays && !said.contains(f));
-                let news: Vec<Fact> = news.cloned().collect();
+            Self::Pipe(printed) | Self::Stderr(printed) => {
+                let changed = status_lines.iter().filter(|f| f.persistent && !printed.contains(f));
+                let changed: Vec<StatusLine> = changed.cloned().collect();
                 // Remember only the last line per label, so that a status that recurs is printed
                 // again.
-                said.retain(|old| news.iter().all(|new| new.label != old.label));
-                said.extend(news.iter().cloned());
-                news.iter().map(line).collect()
+                printed.retain(|old| changed.iter().all(|new| new.label != old.label));
+                printed.extend(changed.iter().cloned());
+                changed.iter().map(format_line).collect()
             }
         }
     }
@@ -82,7 +82,7 @@ impl Screen {
 
 /// Ignores write errors: if the reader closes the pipe, the drill continues and the exit status
 /// still reports the result.
-fn write(text: &str) {
+fn write_stdout(text: &str) {
     let mut out = std::io::stdout().lock();
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
 }
@@ -91,43 +91,43 @@ fn write(text: &str) {
 mod tests {
     use super::*;
 
-    fn fact(label: &'static str, text: &str, stays: bool) -> Fact {
-        Fact {
+    fn line(label: &'static str, text: &str, persistent: bool) -> StatusLine {
+        StatusLine {
             label,
             text: text.into(),
-            stays,
+            persistent,
         }
     }
 
     #[test]
-    fn a_terminal_draws_over_what_was_there() {
+    fn terminal_redraws_in_place() {
         let mut screen = Screen::new(true);
-        let two = [fact("now", "a", true), fact("gap", "b", false)];
+        let lines = [line("now", "a", true), line("gap", "b", false)];
         assert_eq!(
-            screen.drawn(&two),
+            screen.next_frame(&lines),
             "\x1b[?7l  now       a\n  gap       b\n\x1b[?7h"
         );
         assert_eq!(
-            screen.drawn(&two[..1]),
+            screen.next_frame(&lines[..1]),
             "\x1b[2F\x1b[J\x1b[?7l  now       a\n\x1b[?7h"
         );
-        assert!(screen.drawn(&[]).starts_with("\x1b[1F\x1b[J"));
+        assert!(screen.next_frame(&[]).starts_with("\x1b[1F\x1b[J"));
     }
 
     #[test]
-    fn a_pipe_gets_each_change_once() {
+    fn pipe_prints_each_change_once() {
         let mut screen = Screen::new(false);
-        let (waits, breaks) = (fact("now", "waits", true), fact("now", "broken", true));
-        let (gap, fault) = (fact("gap", "1 s", false), fact("fault", "killed", true));
+        let (waiting, broken) = (line("now", "waits", true), line("now", "broken", true));
+        let (gap, fault) = (line("gap", "1 s", false), line("fault", "killed", true));
         assert_eq!(
-            screen.drawn(&[waits.clone(), gap.clone()]),
+            screen.next_frame(&[waiting.clone(), gap.clone()]),
             "  now       waits\n"
         );
-        assert_eq!(screen.drawn(&[waits.clone(), gap]), "");
+        assert_eq!(screen.next_frame(&[waiting.clone(), gap]), "");
         assert_eq!(
-            screen.drawn(&[breaks, fault.clone()]),
+            screen.next_frame(&[broken, fault.clone()]),
             "  now       broken\n  fault     killed\n"
         );
-        assert_eq!(screen.drawn(&[waits, fault]), "  now       waits\n");
+        assert_eq!(screen.next_frame(&[waiting, fault]), "  now       waits\n");
     }
 }

@@ -14,47 +14,47 @@ use domicile_api::failover_drill::{DrillMeasured, DrillPhase, DrillVerdict, Faul
 
 /// The latest observed state of a drill.
 #[derive(Clone, Debug)]
-pub(super) struct Scene {
+pub(super) struct DrillState {
     pub(super) drill: FailoverDrill,
     /// Name of the store's current primary.
     pub(super) primary: Option<String>,
     /// The latest progress report from the drill's client pod.
-    pub(super) client: Option<Progress>,
+    pub(super) progress: Option<Progress>,
     /// The error from polling the client pod, if no progress has been received.
-    pub(super) trouble: Option<String>,
+    pub(super) progress_error: Option<String>,
     /// Whether the user has asked to stop the drill.
-    pub(super) ending: bool,
+    pub(super) stopping: bool,
     /// Whether the operator should have reconciled the drill by now.
-    pub(super) overdue: bool,
+    pub(super) reconcile_overdue: bool,
 }
 
 /// One labeled line of output.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Fact {
+pub(super) struct StatusLine {
     /// An empty label continues the previous line.
     pub(super) label: &'static str,
     pub(super) text: String,
     /// Whether the line is worth logging. Live measurements are not.
-    pub(super) stays: bool,
+    pub(super) persistent: bool,
 }
 
-impl Fact {
+impl StatusLine {
     fn new(label: &'static str, text: impl Into<String>) -> Self {
         Self {
             label,
             text: text.into(),
-            stays: true,
+            persistent: true,
         }
     }
 
-    fn of_now(label: &'static str, text: impl Into<String>) -> Self {
+    fn transient(label: &'static str, text: impl Into<String>) -> Self {
         Self {
-            stays: false,
+            persistent: false,
             ..Self::new(label, text)
         }
     }
 
-    pub(super) fn line(&self) -> String {
+    pub(super) fn render(&self) -> String {
         format!("  {:<9} {}", self.label, self.text)
     }
 }
@@ -70,7 +70,7 @@ pub(super) fn title(drill: &FailoverDrill) -> String {
 }
 
 /// Returns the verdict once the drill has ended and its resources are removed.
-pub(super) fn ended(drill: &FailoverDrill) -> Option<DrillVerdict> {
+pub(super) fn final_verdict(drill: &FailoverDrill) -> Option<DrillVerdict> {
     let status = drill.status.as_ref()?;
     (status.phase == Some(DrillPhase::Ended))
         .then_some(status.verdict)
@@ -78,45 +78,45 @@ pub(super) fn ended(drill: &FailoverDrill) -> Option<DrillVerdict> {
 }
 
 /// Returns whether the operator has created resources for the drill, or is about to.
-pub(super) fn has_begun(drill: &FailoverDrill) -> bool {
+pub(super) fn has_started(drill: &FailoverDrill) -> bool {
     let phase = drill.status.as_ref().and_then(|s| s.phase);
     phase.is_some_and(|p| p > DrillPhase::Waiting)
 }
 
 /// Returns the lines to display while the drill runs.
-pub(super) fn facts(scene: &Scene) -> Vec<Fact> {
-    let mut facts = vec![under_way(scene)];
-    if scene.ending {
+pub(super) fn progress_lines(state: &DrillState) -> Vec<StatusLine> {
+    let mut lines = vec![phase_line(state)];
+    if state.stopping {
         let text = "stopping the drill and cleaning up; press Ctrl-C again to exit without waiting";
-        facts.push(Fact::new("", text));
+        lines.push(StatusLine::new("", text));
     }
-    facts.extend(history(scene));
-    if let Some(client) = &scene.client {
-        let asked = scene.drill.spec.load.commits_per_second;
-        facts.extend(load(client, asked));
+    lines.extend(failover_lines(state));
+    if let Some(progress) = &state.progress {
+        let target_rate = state.drill.spec.load.commits_per_second;
+        lines.extend(load_lines(progress, target_rate));
     }
     // The client pod is not running yet in earlier phases, and is being removed in later ones.
-    let phase = scene.drill.status.as_ref().and_then(|s| s.phase);
-    let answers = phase.is_some_and(|p| (DrillPhase::Loading..=DrillPhase::Checking).contains(&p));
-    if let Some(why) = scene.trouble.as_ref().filter(|_| answers) {
-        facts.push(Fact::new(
+    let phase = state.drill.status.as_ref().and_then(|s| s.phase);
+    let client_running = phase.is_some_and(|p| (DrillPhase::Loading..=DrillPhase::Checking).contains(&p));
+    if let Some(error) = state.progress_error.as_ref().filter(|_| client_running) {
+        lines.push(StatusLine::new(
             "commits",
-            format!("live data is unavailable: {why}"),
+            format!("live data is unavailable: {error}"),
         ));
     }
-    facts
+    lines
 }
 
-fn under_way(scene: &Scene) -> Fact {
-    let status = scene.drill.status.as_ref();
+fn phase_line(state: &DrillState) -> StatusLine {
+    let status = state.drill.status.as_ref();
     let text = match status.and_then(|s| s.phase) {
-        None if scene.overdue => {
+        None if state.reconcile_overdue => {
             "the operator has not picked up the drill: check that it is running and has the same version as this CLI"
         }
         None => "FailoverDrill created; waiting for the operator",
         Some(DrillPhase::Waiting) => {
             let message = status.and_then(|s| s.message.as_deref());
-            return Fact::new(
+            return StatusLine::new(
                 "waiting",
                 message.unwrap_or("for the drill's preconditions"),
             );
@@ -128,80 +128,80 @@ fn under_way(scene: &Scene) -> Fact {
         Some(DrillPhase::Removing) => "cleaning up the drill's resources",
         Some(DrillPhase::Ended) => "finished",
     };
-    Fact::new("status", text)
+    StatusLine::new("status", text)
 }
 
 /// Returns the lines for the expected result, the injected fault and the new primary.
-fn history(scene: &Scene) -> Vec<Fact> {
-    let Some(status) = &scene.drill.status else {
+fn failover_lines(state: &DrillState) -> Vec<StatusLine> {
+    let Some(status) = &state.drill.status else {
         return Vec::new();
     };
-    let mut facts = Vec::new();
+    let mut lines = Vec::new();
     if let Some(expected) = &status.expected {
-        facts.push(Fact::new("expected", expected.clone()));
+        lines.push(StatusLine::new("expected", expected.clone()));
     }
-    if let Some(broken) = &status.broken {
-        let done = match scene.drill.spec.fault.kind {
-            FaultKind::PodKilled => format!("pod {broken} was killed"),
-            FaultKind::HandOver => format!("a switchover from {broken} was requested"),
-            FaultKind::Frozen => format!("{broken} was frozen"),
-            FaultKind::ZoneLost => format!("all instances in the zone of {broken} were frozen"),
-            FaultKind::RegionLost => format!("all instances in the region of {broken} were frozen"),
+    if let Some(former_primary) = &status.broken {
+        let fault_description = match state.drill.spec.fault.kind {
+            FaultKind::PodKilled => format!("pod {former_primary} was killed"),
+            FaultKind::HandOver => format!("a switchover from {former_primary} was requested"),
+            FaultKind::Frozen => format!("{former_primary} was frozen"),
+            FaultKind::ZoneLost => format!("all instances in the zone of {former_primary} were frozen"),
+            FaultKind::RegionLost => format!("all instances in the region of {former_primary} were frozen"),
         };
         let at = status.broken_at.as_ref().map_or_else(String::new, |at| {
             at.0.strftime(" at %H:%M:%S UTC").to_string()
         });
-        facts.push(Fact::new("fault", format!("{done}{at}")));
-        let measured = status.measured.as_ref().and_then(|m| m.primary.as_ref());
-        let primary = measured.or(scene.primary.as_ref());
-        facts.extend(match primary.filter(|p| *p != broken) {
-            Some(next) => Some(Fact::new("primary", format!("{next} was promoted"))),
-            None if ended(&scene.drill).is_none() => {
-                Some(Fact::of_now("primary", "no standby has been promoted yet"))
+        lines.push(StatusLine::new("fault", format!("{fault_description}{at}")));
+        let measured_primary = status.measured.as_ref().and_then(|m| m.primary.as_ref());
+        let primary = measured_primary.or(state.primary.as_ref());
+        lines.extend(match primary.filter(|p| *p != former_primary) {
+            Some(new_primary) => Some(StatusLine::new("primary", format!("{new_primary} was promoted"))),
+            None if final_verdict(&state.drill).is_none() => {
+                Some(StatusLine::transient("primary", "no standby has been promoted yet"))
             }
             None => None,
         });
     }
-    facts
+    lines
 }
 
 /// Returns the live lines for throughput, downtime and synthetic requests.
-fn load(client: &Progress, asked: i32) -> Vec<Fact> {
-    let Some(last) = client.seconds.last() else {
+fn load_lines(progress: &Progress, target_rate: i32) -> Vec<StatusLine> {
+    let Some(last) = progress.seconds.last() else {
         return Vec::new();
     };
     let mut text = format!("{} in the last second", last.acknowledged);
     if last.acknowledged > 0 {
         let _ = write!(text, ", maximum latency {} ms", last.slowest_millis);
     }
-    let silent = client.silent_millis.unwrap_or(0);
-    let gap = client.measured.gap_millis.max(silent);
-    let mut facts = vec![
-        Fact::of_now("commits", text),
-        Fact::of_now("", bars(&client.seconds, asked)),
-        Fact::of_now(
+    let silent_millis = progress.silent_millis.unwrap_or(0);
+    let gap = progress.measured.gap_millis.max(silent_millis);
+    let mut lines = vec![
+        StatusLine::transient("commits", text),
+        StatusLine::transient("", sparkline(&progress.seconds, target_rate)),
+        StatusLine::transient(
             "downtime",
-            format!("{} without an acknowledged commit", seconds(gap)),
+            format!("{} without an acknowledged commit", format_millis(gap)),
         ),
     ];
-    facts.extend(client.requests.as_ref().map(|requests| {
+    lines.extend(progress.requests.as_ref().map(|requests| {
         let (accepted, open) = (requests.accepted, requests.open);
-        Fact::of_now(
+        StatusLine::transient(
             "requests",
             format!("{accepted} accepted, {open} still open"),
         )
     }));
-    facts
+    lines
 }
 
 /// Draws one bar per second: full height at `target_rate` acknowledged commits, and `_` for none.
-fn bars(seconds: &[Second], asked: i32) -> String {
+fn sparkline(seconds: &[Second], target_rate: i32) -> String {
     const HEIGHTS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
-    let asked = u64::from(asked.unsigned_abs()).max(1);
+    let target_rate = u64::from(target_rate.unsigned_abs()).max(1);
     let bar = |second: &Second| match u64::from(second.acknowledged) {
         0 => '_',
         acknowledged => {
-            let eighths = usize::try_from(acknowledged * 8 / asked).unwrap_or(8);
+            let eighths = usize::try_from(acknowledged * 8 / target_rate).unwrap_or(8);
             let height = HEIGHTS.get(eighths.saturating_sub(1));
             height.copied().unwrap_or('█')
         }
@@ -210,42 +210,42 @@ fn bars(seconds: &[Second], asked: i32) -> String {
 }
 
 /// Formats milliseconds as seconds with two decimals.
-fn seconds(millis: i64) -> String {
+fn format_millis(millis: i64) -> String {
     format!("{}.{:02} s", millis / 1000, millis % 1000 / 10)
 }
 
 /// Renders the final result, starting with the verdict and its reason.
-pub(super) fn conclusion(scene: &Scene, verdict: DrillVerdict) -> String {
-    let status = scene.drill.status.clone().unwrap_or_default();
-    let why = status.message.filter(|m| !m.is_empty());
-    let mut out = match why {
-        Some(why) => format!("{verdict:?}: {why}\n"),
+pub(super) fn render_result(state: &DrillState, verdict: DrillVerdict) -> String {
+    let status = state.drill.status.clone().unwrap_or_default();
+    let reason = status.message.filter(|m| !m.is_empty());
+    let mut out = match reason {
+        Some(reason) => format!("{verdict:?}: {reason}\n"),
         None => format!("{verdict:?}\n"),
     };
-    let mut facts = history(scene);
+    let mut lines = failover_lines(state);
     if let Some(measured) = &status.measured {
-        let limit = scene.drill.spec.expect.writes_again_seconds;
-        facts.extend(figures(measured, status.broken.is_some(), limit));
+        let rto_seconds = state.drill.spec.expect.writes_again_seconds;
+        lines.extend(measurement_lines(measured, status.broken.is_some(), rto_seconds));
     }
-    facts.extend(status.requests.as_ref().map(|r| {
+    lines.extend(status.requests.as_ref().map(|r| {
         let text = format!(
             "{} accepted, {} still open, {} lost, {} duplicated",
             r.accepted, r.open, r.lost, r.doubled
         );
-        Fact::new("requests", text)
+        StatusLine::new("requests", text)
     }));
-    if let Some(client) = scene.client.as_ref().filter(|c| !c.seconds.is_empty()) {
-        let asked = scene.drill.spec.load.commits_per_second;
-        facts.push(Fact::new("", bars(&client.seconds, asked)));
+    if let Some(progress) = state.progress.as_ref().filter(|c| !c.seconds.is_empty()) {
+        let target_rate = state.drill.spec.load.commits_per_second;
+        lines.push(StatusLine::new("", sparkline(&progress.seconds, target_rate)));
     }
-    for fact in facts {
-        let _ = writeln!(out, "{}", fact.line());
+    for line in lines {
+        let _ = writeln!(out, "{}", line.render());
     }
     let _ = writeln!(
         out,
         "HTML report: kubectl domicile drill-report {} -n {} --out report.html",
-        scene.drill.name_any(),
-        scene.drill.namespace().unwrap_or_default()
+        state.drill.name_any(),
+        state.drill.namespace().unwrap_or_default()
     );
     out
 }
@@ -255,12 +255,12 @@ pub(super) fn result_json(drill: &FailoverDrill) -> Value {
     json!({ "namespace": drill.namespace(), "name": drill.name_any(), "spec": drill.spec, "status": drill.status })
 }
 
-fn figures(measured: &DrillMeasured, broken: bool, limit: i32) -> Vec<Fact> {
-    let mut facts = Vec::new();
-    if broken {
-        let gap = seconds(measured.gap_millis);
-        let text = format!("{gap} without an acknowledged commit (RTO: {limit} s)");
-        facts.push(Fact::new("downtime", text));
+fn measurement_lines(measured: &DrillMeasured, fault_injected: bool, rto_seconds: i32) -> Vec<StatusLine> {
+    let mut lines = Vec::new();
+    if fault_injected {
+        let gap = format_millis(measured.gap_millis);
+        let text = format!("{gap} without an acknowledged commit (RTO: {rto_seconds} s)");
+        lines.push(StatusLine::new("downtime", text));
     }
     let mut commits = format!(
         "{} acknowledged, {} lost, {} duplicated",
@@ -269,8 +269,8 @@ fn figures(measured: &DrillMeasured, broken: bool, limit: i32) -> Vec<Fact> {
     if measured.unanswered > 0 {
         let _ = write!(commits, "; {} unacknowledged", measured.unanswered);
     }
-    facts.push(Fact::new("commits", commits));
-    facts
+    lines.push(StatusLine::new("commits", commits));
+    lines
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use anyhow::{Context as _, bail};
 use serde_json::{Value, json};
 
 use super::page;
-use super::story::Story;
+use super::story::ReportModel;
 use super::wording::CURRENT;
 use domicile_api::failover_drill::DrillVerdict;
 use domicile_operator::drills::status;
@@ -16,7 +16,7 @@ use domicile_rules::residency::attestation::chain::TrustAnchors;
 
 /// Returns whether `text` looks like an HTML or JSON drill report, as opposed to an attestation
 /// export.
-pub(in crate::cli) fn is_of_drills(text: &str) -> bool {
+pub(in crate::cli) fn is_drill_report(text: &str) -> bool {
     text.trim_start().starts_with('<') || text.contains(FORMAT)
 }
 
@@ -25,23 +25,23 @@ pub(in crate::cli) fn is_of_drills(text: &str) -> bool {
 pub(in crate::cli) fn verify(
     file: &Path,
     text: &str,
-    known: &TrustAnchors,
+    anchors: &TrustAnchors,
 ) -> anyhow::Result<String> {
-    Ok(summary(file, &check(file, text, known)?, known))
+    Ok(render_verification(file, &verify_contents(file, text, anchors)?, anchors))
 }
 
 /// Like [`verify`], with the result as JSON.
 pub(in crate::cli) fn verify_json(
     file: &Path,
     text: &str,
-    known: &TrustAnchors,
+    anchors: &TrustAnchors,
 ) -> anyhow::Result<Value> {
-    let checked = check(file, text, known)?;
-    let (first, last) = checked
+    let verified = verify_contents(file, text, anchors)?;
+    let (first, last) = verified
         .first()
-        .zip(checked.last())
+        .zip(verified.last())
         .context("no drill report found")?;
-    let reports = checked.iter().map(|c| {
+    let reports = verified.iter().map(|c| {
         json!({ "number": c.record.number, "verdict": c.record.verdict, "hash": c.digest, "key": c.key_id })
     });
     Ok(json!({
@@ -51,113 +51,113 @@ pub(in crate::cli) fn verify_json(
         "namespace": last.record.namespace,
         "drill": last.record.drill,
         "reports": reports.collect::<Vec<_>>(),
-        "keys": signing_keys(&checked),
-        "keysTrusted": !known.keys.is_empty(),
+        "keys": signing_keys(&verified),
+        "keysTrusted": !anchors.keys.is_empty(),
         "head": last.digest,
         "previous": first.record.previous,
     }))
 }
 
-fn signing_keys(checked: &[VerifiedReport]) -> Vec<&str> {
-    let mut keys: Vec<&str> = checked.iter().map(|c| c.key_id.as_str()).collect();
+fn signing_keys(verified: &[VerifiedReport]) -> Vec<&str> {
+    let mut keys: Vec<&str> = verified.iter().map(|c| c.key_id.as_str()).collect();
     keys.dedup();
     keys
 }
 
-fn check(file: &Path, text: &str, known: &TrustAnchors) -> anyhow::Result<Vec<VerifiedReport>> {
-    let checked = if text.trim_start().starts_with('<') {
-        of_page(text, known)
+fn verify_contents(file: &Path, text: &str, anchors: &TrustAnchors) -> anyhow::Result<Vec<VerifiedReport>> {
+    let verified = if text.trim_start().starts_with('<') {
+        verify_html(text, anchors)
     } else {
-        of_file(text, known)
+        verify_signed_file(text, anchors)
     };
-    checked.with_context(|| format!("verification of {} FAILED", file.display()))
+    verified.with_context(|| format!("verification of {} FAILED", file.display()))
 }
 
-fn of_file(text: &str, known: &TrustAnchors) -> anyhow::Result<Vec<VerifiedReport>> {
+fn verify_signed_file(text: &str, anchors: &TrustAnchors) -> anyhow::Result<Vec<VerifiedReport>> {
     let file: ReportFile = serde_json::from_str(text)
         .context("the file is not a drill report export, or it was modified")?;
-    Ok(reports::verify_reports(&file, known)?)
+    Ok(reports::verify_reports(&file, anchors)?)
 }
 
 /// Verifies the embedded records, then renders the page from them again and compares it byte for
 /// byte.
-fn of_page(text: &str, known: &TrustAnchors) -> anyhow::Result<Vec<VerifiedReport>> {
-    let Some((file, maker)) = page::read(text) else {
+fn verify_html(text: &str, anchors: &TrustAnchors) -> anyhow::Result<Vec<VerifiedReport>> {
+    let Some((file, generator)) = page::extract_records(text) else {
         bail!(
             "the file is not an HTML report from `kubectl domicile drill-report`, or its signed record was removed"
         );
     };
     let file = file.context("the signed record embedded in the page was modified")?;
-    let checked = reports::verify_reports(&file, known)?;
-    if page::page(&file, &checked, maker)? == text {
-        return Ok(checked);
+    let verified = reports::verify_reports(&file, anchors)?;
+    if page::render(&file, &verified, generator)? == text {
+        return Ok(verified);
     }
-    let says = Story::of(&checked, &CURRENT).map(|story| {
-        let verdict = status::verdict_reason(story.report.record.verdict).to_uppercase();
-        format!("{verdict}  {}", story.headline())
+    let signed_result = ReportModel::from_reports(&verified, &CURRENT).map(|model| {
+        let verdict = status::verdict_reason(model.report.record.verdict).to_uppercase();
+        format!("{verdict}  {}", model.headline())
     });
-    let says = says.unwrap_or_default();
-    if maker == page::MAKER || maker == page::LAYOUT_1_GENERATOR {
-        bail!("the page does not match its signed record. The record is valid and states: {says}");
+    let signed_result = signed_result.unwrap_or_default();
+    if generator == page::CURRENT_GENERATOR || generator == page::LAYOUT_1_GENERATOR {
+        bail!("the page does not match its signed record. The record is valid and states: {signed_result}");
     }
     bail!(
         "the page differs from what {} generates from its signed record: it was modified, or generated by another version. \
-         Verify it with that version, or rely on the record, which is valid and states: {says}",
-        page::MAKER
+         Verify it with that version, or rely on the record, which is valid and states: {signed_result}",
+        page::CURRENT_GENERATOR
     )
 }
 
 /// Renders the result of a successful verification, including the keys and hashes that it relies
 /// on.
-fn summary(file: &Path, checked: &[VerifiedReport], known: &TrustAnchors) -> String {
+fn render_verification(file: &Path, verified: &[VerifiedReport], anchors: &TrustAnchors) -> String {
     let mut out = String::new();
-    let (Some(first), Some(last)) = (checked.first(), checked.last()) else {
+    let (Some(first), Some(last)) = (verified.first(), verified.last()) else {
         return out;
     };
     let (from, to) = (first.record.number, last.record.number);
-    let which = if from == to {
+    let range = if from == to {
         format!("report {to}")
     } else {
         format!("reports {from} to {to}")
     };
     let _ = writeln!(
         out,
-        "{}: verified {which} of drill {}/{}",
+        "{}: verified {range} of drill {}/{}",
         file.display(),
         last.record.namespace,
         last.record.drill
     );
-    let all = [
+    let verdicts = [
         DrillVerdict::Passed,
         DrillVerdict::Failed,
         DrillVerdict::Stopped,
         DrillVerdict::Unclear,
         DrillVerdict::Skipped,
     ];
-    let counts = all.into_iter().filter_map(|verdict| {
-        let count = checked
+    let counts = verdicts.into_iter().filter_map(|verdict| {
+        let count = verified
             .iter()
             .filter(|c| c.record.verdict == verdict)
             .count();
         (count > 0).then(|| format!("{count} {}", status::verdict_reason(verdict)))
     });
     let _ = writeln!(out, "  verdicts  {}", counts.collect::<Vec<_>>().join(", "));
-    let how = if known.keys.is_empty() {
+    let key_origin = if anchors.keys.is_empty() {
         "read from the file"
     } else {
         "trusted through --key"
     };
-    for key in signing_keys(checked) {
-        let _ = writeln!(out, "  key       {key}: {how}");
+    for key in signing_keys(verified) {
+        let _ = writeln!(out, "  key       {key}: {key_origin}");
     }
     let _ = writeln!(out, "  head      {} (hash of the last report)", last.digest);
-    let before = match &first.record.previous {
+    let previous_hash = match &first.record.previous {
         Some(previous) => format!("{previous} (hash of report {})", from.saturating_sub(1)),
         None if from > 1 => {
             format!("none (the previous report was unreadable when report {from} was signed)")
         }
         None => "none (the chain starts with report 1)".to_owned(),
     };
-    let _ = writeln!(out, "  previous  {before}");
+    let _ = writeln!(out, "  previous  {previous_hash}");
     out
 }

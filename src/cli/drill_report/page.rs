@@ -12,31 +12,31 @@ use domicile_operator::drills::status;
 use domicile_rules::drill::reports::{VerifiedReport, ReportFile};
 use domicile_shared::html::escape_html;
 
-use super::course::Course;
+use super::course::TimeSeries;
 use super::legacy_text::LAYOUT_1;
-use super::story::{self, Expectation, Milestone, Story, grouped};
-use super::text::after;
+use super::story::{self, Objective, Milestone, ReportModel, format_thousands};
+use super::text::format_offset;
 use super::wording::{CURRENT, Wording, fill};
 
 /// The start of every page. Its Content Security Policy forbids scripts and external resources.
-const HEAD: &str = r#"<!doctype html>
+const HTML_PREAMBLE: &str = r#"<!doctype html>
 <html lang="en">
 <meta charset="utf-8">
 <meta http-equiv="Content-Security-Policy" content="default-src 'none'; style-src 'unsafe-inline'">
 <meta name="viewport" content="width=device-width">
 "#;
-const GENERATOR: (&str, &str) = ("<meta name=\"generator\" content=\"", "\">\n");
-const RECORD: (&str, &str) = ("<pre id=\"record\">", "</pre>");
+const GENERATOR_DELIMITERS: (&str, &str) = ("<meta name=\"generator\" content=\"", "\">\n");
+const RECORD_DELIMITERS: (&str, &str) = ("<pre id=\"record\">", "</pre>");
 const STYLE: &str = include_str!("page.css");
 
 /// The generator tag of new pages: program, version and layout. Other versions may render a page
 /// differently.
-pub(super) const MAKER: &str = concat!("domicile ", env!("CARGO_PKG_VERSION"), " (layout 2)");
+pub(super) const CURRENT_GENERATOR: &str = concat!("domicile ", env!("CARGO_PKG_VERSION"), " (layout 2)");
 /// The generator of released pages in layout 1.
 pub(super) const LAYOUT_1_GENERATOR: &str = "domicile 0.1.0";
 
 /// Returns the wording of a page with this generator tag.
-fn wording_of(generator: &str) -> &'static Wording {
+fn wording_for_generator(generator: &str) -> &'static Wording {
     if generator.ends_with(" (layout 2)") {
         &CURRENT
     } else {
@@ -45,63 +45,63 @@ fn wording_of(generator: &str) -> &'static Wording {
 }
 
 /// Renders the page for the last of `reports`, which must be the verified contents of `file`.
-pub(super) fn page(
+pub(super) fn render(
     file: &ReportFile,
     reports: &[VerifiedReport],
-    maker: &str,
+    generator: &str,
 ) -> anyhow::Result<String> {
-    let mut out = String::from(HEAD);
-    let wording = wording_of(maker);
-    let Some(story) = Story::of(reports, wording) else {
+    let mut out = String::from(HTML_PREAMBLE);
+    let wording = wording_for_generator(generator);
+    let Some(model) = ReportModel::from_reports(reports, wording) else {
         anyhow::bail!("no drill report found");
     };
-    let record = &story.report.record;
+    let record = &model.report.record;
     let verdict = status::verdict_reason(record.verdict);
     let title = format!("{verdict}: drill {} of {}", record.drill, record.store);
     let _ = write!(
         out,
         "{}{}{}<title>{}</title>\n<style>\n{STYLE}</style>\n",
-        GENERATOR.0,
-        escape_html(maker),
-        GENERATOR.1,
+        GENERATOR_DELIMITERS.0,
+        escape_html(generator),
+        GENERATOR_DELIMITERS.1,
         escape_html(&title)
     );
-    head(&mut out, &story, verdict);
-    expectations(&mut out, &story);
-    steps(&mut out, &story.milestones(), wording);
-    if let Some(course) = Course::of(record) {
-        seconds(&mut out, &course, wording);
+    write_header(&mut out, &model, verdict);
+    write_objectives(&mut out, &model);
+    write_timeline(&mut out, &model.milestones(), wording);
+    if let Some(series) = TimeSeries::from_record(record) {
+        write_charts(&mut out, &series, wording);
     }
     out.push_str("<div class=\"two\">\n");
-    places(&mut out, &story);
-    settings(&mut out, &story);
+    write_instances(&mut out, &model);
+    write_run_details(&mut out, &model);
     out.push_str("</div>\n");
-    hand(&mut out, wording);
-    signed(&mut out, &story, file)?;
+    write_review_section(&mut out, wording);
+    write_signed_record(&mut out, &model, file)?;
     Ok(out)
 }
 
 /// Extracts the signed records and the generator tag from a page. Returns `None` if either is
 /// missing.
-pub(super) fn read(page: &str) -> Option<(anyhow::Result<ReportFile>, &str)> {
-    let between = |(begin, end): (&str, &str)| {
-        let (_, rest) = page.split_once(begin)?;
+pub(super) fn extract_records(page: &str) -> Option<(anyhow::Result<ReportFile>, &str)> {
+    let between = |(start, end): (&str, &str)| {
+        let (_, rest) = page.split_once(start)?;
         Some(rest.split_once(end)?.0)
     };
-    let file = serde_json::from_str(between(RECORD)?);
-    Some((file.map_err(Into::into), between(GENERATOR)?))
+    let file = serde_json::from_str(between(RECORD_DELIMITERS)?);
+    Some((file.map_err(Into::into), between(GENERATOR_DELIMITERS)?))
 }
 
-fn head(out: &mut String, story: &Story<'_>, verdict: &str) {
+fn write_header(out: &mut String, model: &ReportModel<'_>, verdict: &str) {
     let _ = write!(
         out,
         "<header>\n<p class=\"verdict {verdict}\">{verdict}</p>\n<h1>{}</h1>\n",
-        escape_html(&story.headline())
+        escape_html(&model.headline())
     );
-    for reason in story.more_reasons() {
+    for reason in model.additional_reasons() {
         let _ = writeln!(out, "<p>{}</p>", escape_html(reason));
     }
-    if let Some(purpose) = &story.report.record.purpose {
+    if let Some(purpose) = &model.report.record.purpose {
         // `<bdi>` keeps right-to-left text from reordering its surroundings.
         let _ = writeln!(
             out,
@@ -112,67 +112,67 @@ fn head(out: &mut String, story: &Story<'_>, verdict: &str) {
     let _ = writeln!(
         out,
         "<p class=\"soft\">{}</p>\n</header>",
-        escape_html(&story.occasion())
+        escape_html(&model.subtitle())
     );
 }
 
-fn expectations(out: &mut String, story: &Story<'_>) {
-    let all = story.expectations();
-    if all.is_empty() {
+fn write_objectives(out: &mut String, model: &ReportModel<'_>) {
+    let objectives = model.objectives();
+    if objectives.is_empty() {
         return;
     }
-    let wording = story.wording;
-    let last = story.last_time();
-    let last = last.map(|day| fill(wording.previous_column, &[("day", day)]));
-    let last = escape_html(last.as_deref().unwrap_or_default());
+    let wording = model.wording;
+    let previous_heading = model.baseline_date();
+    let previous_heading = previous_heading.map(|day| fill(wording.previous_column, &[("day", day)]));
+    let previous_heading = escape_html(previous_heading.as_deref().unwrap_or_default());
     let _ = writeln!(
         out,
-        "<h2>{}</h2>\n<table class=\"rows\">\n<thead><tr><th>{}<th>{}<th>{last}</thead>",
+        "<h2>{}</h2>\n<table class=\"rows\">\n<thead><tr><th>{}<th>{}<th>{previous_heading}</thead>",
         wording.objectives_heading, wording.objective_column, wording.result_column
     );
-    for Expectation {
+    for Objective {
         expected,
         measured,
-        before,
-        held,
-    } in &all
+        previous,
+        met,
+    } in &objectives
     {
-        let class = match held {
+        let class = match met {
             Some(true) => "yes",
             Some(false) => "no",
             None => "soft",
         };
-        let (expected, measured, before) = (escape_html(expected), escape_html(measured), escape_html(before));
+        let (expected, measured, previous) = (escape_html(expected), escape_html(measured), escape_html(previous));
         let _ = writeln!(
             out,
-            "<tr><td>{expected}</td><td><span class=\"{class}\">{measured}</span></td><td data-of=\"{last}:\">{before}</td></tr>"
+            "<tr><td>{expected}</td><td><span class=\"{class}\">{measured}</span></td><td data-of=\"{previous_heading}:\">{previous}</td></tr>"
         );
     }
     out.push_str("</table>\n");
 }
 
 /// Writes the failover timeline. Each milestone has a bar that starts at the previous milestone.
-fn steps(out: &mut String, milestones: &[Milestone], wording: &Wording) {
-    let Some(end) = milestones.last().map(|m| m.after.as_secs_f64()) else {
+fn write_timeline(out: &mut String, milestones: &[Milestone], wording: &Wording) {
+    let Some(end) = milestones.last().map(|m| m.offset.as_secs_f64()) else {
         return;
     };
     let heading = wording.timeline_heading;
     let _ = writeln!(out, "<h2>{heading}</h2>\n<ol class=\"steps\">");
     let mut from = 0.0;
-    for Milestone { after: time, what } in milestones {
+    for Milestone { offset, description } in milestones {
         let to = if end > 0.0 {
-            (time.as_secs_f64() / end * 1000.0).max(0.0)
+            (offset.as_secs_f64() / end * 1000.0).max(0.0)
         } else {
             0.0
         };
         // Enforce a minimum width, so that instantaneous steps are visible.
         let width = f64::max(to - from, 4.0);
-        let begin = f64::min(from, 1000.0 - width);
+        let x = f64::min(from, 1000.0 - width);
         let _ = writeln!(
             out,
-            "<li><b>{}</b><span>{}</span><svg viewBox=\"0 0 1000 10\" preserveAspectRatio=\"none\" aria-hidden=\"true\"><rect class=\"rail\" width=\"1000\" height=\"10\"/><rect x=\"{begin:.0}\" width=\"{width:.0}\" height=\"10\"/></svg></li>",
-            after(*time),
-            escape_html(what)
+            "<li><b>{}</b><span>{}</span><svg viewBox=\"0 0 1000 10\" preserveAspectRatio=\"none\" aria-hidden=\"true\"><rect class=\"rail\" width=\"1000\" height=\"10\"/><rect x=\"{x:.0}\" width=\"{width:.0}\" height=\"10\"/></svg></li>",
+            format_offset(*offset),
+            escape_html(description)
         );
         from = to;
     }
@@ -180,7 +180,7 @@ fn steps(out: &mut String, milestones: &[Milestone], wording: &Wording) {
 }
 
 /// Writes the throughput and latency charts, which share a time axis.
-fn seconds(out: &mut String, course: &Course<'_>, wording: &Wording) {
+fn write_charts(out: &mut String, series: &TimeSeries<'_>, wording: &Wording) {
     let Wording {
         charts_heading,
         throughput,
@@ -189,89 +189,89 @@ fn seconds(out: &mut String, course: &Course<'_>, wording: &Wording) {
         failed_legend,
         ..
     } = wording;
-    let length = course.length();
-    let most = grouped(course.most().into());
-    let slowest = story::seconds(course.slowest().into());
-    let begin =
+    let length = series.duration_secs();
+    let peak_rate = format_thousands(series.peak_rate().into());
+    let max_latency = story::format_millis(series.max_latency_millis().into());
+    let svg_open =
         format!("<svg viewBox=\"0 0 {length} 100\" preserveAspectRatio=\"none\" role=\"img\"");
-    let fault = course
-        .fault
+    let fault = series
+        .fault_offset
         .map(|at| format!("<line class=\"fault\" x1=\"{at:.2}\" x2=\"{at:.2}\" y2=\"100\"/>"));
     let fault = fault.unwrap_or_default();
     let _ = write!(
         out,
-        "<h2>{charts_heading}</h2>\n<figure>\n<figcaption><span><b>{throughput}</b>, {peak} {most}</span><span>{failed_legend}</span></figcaption>\n<div class=\"plot\">{begin} aria-label=\"{throughput}\"><path class=\"flow\" d=\"{}\"/><path class=\"bad\" d=\"{}\"/>{fault}</svg></div>\n</figure>\n",
-        course.acknowledged_path(),
-        course.failed_path()
+        "<h2>{charts_heading}</h2>\n<figure>\n<figcaption><span><b>{throughput}</b>, {peak} {peak_rate}</span><span>{failed_legend}</span></figcaption>\n<div class=\"plot\">{svg_open} aria-label=\"{throughput}\"><path class=\"flow\" d=\"{}\"/><path class=\"bad\" d=\"{}\"/>{fault}</svg></div>\n</figure>\n",
+        series.acknowledged_path(),
+        series.failed_path()
     );
     let _ = write!(
         out,
-        "<figure>\n<figcaption><span><b>{latency}</b>, {peak} {slowest}</span></figcaption>\n<div class=\"plot\">{begin} aria-label=\"{latency}\">"
+        "<figure>\n<figcaption><span><b>{latency}</b>, {peak} {max_latency}</span></figcaption>\n<div class=\"plot\">{svg_open} aria-label=\"{latency}\">"
     );
     let mut labels = String::new();
-    let mut grid = 10;
-    while grid <= course.top() {
-        let down = 100.0 * (1.0 - course.height(grid));
-        if grid < course.top() {
+    let mut grid_millis = 10;
+    while grid_millis <= series.latency_axis_max() {
+        let y = 100.0 * (1.0 - series.latency_height(grid_millis));
+        if grid_millis < series.latency_axis_max() {
             let _ = write!(
                 out,
-                "<line x2=\"{length}\" y1=\"{down:.1}\" y2=\"{down:.1}\"/>"
+                "<line x2=\"{length}\" y1=\"{y:.1}\" y2=\"{y:.1}\"/>"
             );
         }
-        let name = if grid < 1000 {
-            format!("{grid} ms")
+        let label = if grid_millis < 1000 {
+            format!("{grid_millis} ms")
         } else {
-            format!("{} s", grid / 1000)
+            format!("{} s", grid_millis / 1000)
         };
-        let _ = write!(labels, "<span style=\"top:{down:.1}%\">{name}</span>");
-        grid *= 10;
+        let _ = write!(labels, "<span style=\"top:{y:.1}%\">{label}</span>");
+        grid_millis *= 10;
     }
     let _ = write!(
         out,
         "<path class=\"slow\" d=\"{}\"/>{fault}</svg>{labels}</div>\n{}</figure>\n",
-        course.slowest_path(),
-        axis(course)
+        series.latency_path(),
+        render_time_axis(series)
     );
 }
 
-fn axis(course: &Course<'_>) -> String {
-    let length = course.length();
-    let Some(fault) = course.fault else {
+fn render_time_axis(series: &TimeSeries<'_>) -> String {
+    let length = series.duration_secs();
+    let Some(fault_offset) = series.fault_offset else {
         return format!(
             "<div class=\"axis\"><span>0 s</span><span class=\"end\">{length} s</span></div>\n"
         );
     };
-    let place = fault / length * 100.0;
+    let fault_percent = fault_offset / length * 100.0;
     let mut out = String::from("<div class=\"axis\">");
     // Omit an end label that would overlap the fault label.
-    if place > 20.0 {
-        let _ = write!(out, "<span>−{fault:.0} s</span>");
+    if fault_percent > 20.0 {
+        let _ = write!(out, "<span>−{fault_offset:.0} s</span>");
     }
     let _ = write!(
         out,
         "<span class=\"at\" style=\"left:{:.1}%\">fault</span>",
-        place.clamp(4.0, 96.0)
+        fault_percent.clamp(4.0, 96.0)
     );
-    if place < 80.0 {
-        let _ = write!(out, "<span class=\"end\">+{:.0} s</span>", length - fault);
+    if fault_percent < 80.0 {
+        let _ = write!(out, "<span class=\"end\">+{:.0} s</span>", length - fault_offset);
     }
     out.push_str("</div>\n");
     out
 }
 
-fn places(out: &mut String, story: &Story<'_>) {
-    let copies = &story.report.record.copies;
-    if copies.is_empty() {
+fn write_instances(out: &mut String, model: &ReportModel<'_>) {
+    let instances = &model.report.record.copies;
+    if instances.is_empty() {
         return;
     }
     let _ = writeln!(
         out,
         "<section>\n<h2>{}</h2>\n<table class=\"places\">\n<tr><th>{}<th>Region<th>Zone<th>State</tr>",
-        story.wording.instances_heading, story.wording.instance_column
+        model.wording.instances_heading, model.wording.instance_column
     );
-    let or = |text: &Option<String>| escape_html(text.as_deref().unwrap_or("–"));
-    for copy in copies {
-        let ready = if copy.ready {
+    let or_dash = |text: &Option<String>| escape_html(text.as_deref().unwrap_or("–"));
+    for instance in instances {
+        let ready = if instance.ready {
             "<td class=\"yes\">ready"
         } else {
             "<td class=\"no\">not ready"
@@ -279,25 +279,25 @@ fn places(out: &mut String, story: &Story<'_>) {
         let _ = writeln!(
             out,
             "<tr><td>{}</td><td>{}</td><td>{}</td>{ready}</td></tr>",
-            escape_html(&copy.instance),
-            or(&copy.region),
-            or(&copy.zone)
+            escape_html(&instance.instance),
+            or_dash(&instance.region),
+            or_dash(&instance.zone)
         );
     }
     out.push_str("</table>\n</section>\n");
 }
 
-fn settings(out: &mut String, story: &Story<'_>) {
-    let heading = story.wording.details_heading;
+fn write_run_details(out: &mut String, model: &ReportModel<'_>) {
+    let heading = model.wording.details_heading;
     let _ = writeln!(out, "<section>\n<h2>{heading}</h2>\n<dl>");
-    for (name, value) in story.settings() {
+    for (name, value) in model.run_details() {
         let _ = writeln!(out, "<dt>{name}</dt><dd>{}</dd>", escape_html(&value));
     }
     out.push_str("</dl>\n</section>\n");
 }
 
 /// Writes blank sign-off lines for a reviewer to fill in on paper.
-fn hand(out: &mut String, wording: &Wording) {
+fn write_review_section(out: &mut String, wording: &Wording) {
     let actions = wording.actions_label;
     let _ = writeln!(
         out,
@@ -305,7 +305,7 @@ fn hand(out: &mut String, wording: &Wording) {
     );
 }
 
-fn signed(out: &mut String, story: &Story<'_>, file: &ReportFile) -> anyhow::Result<()> {
+fn write_signed_record(out: &mut String, model: &ReportModel<'_>, file: &ReportFile) -> anyhow::Result<()> {
     // Use JSON escapes for HTML metacharacters, so that no value can close the `<pre>` element.
     let text = serde_json::to_string(file)?;
     let text = text
@@ -313,14 +313,14 @@ fn signed(out: &mut String, story: &Story<'_>, file: &ReportFile) -> anyhow::Res
         .replace('<', "\\u003c")
         .replace('>', "\\u003e");
     let command = "<code>kubectl domicile verify FILE --key KEY</code>".to_owned();
-    let note = fill(story.wording.signed_note, &[("command", command)]);
+    let note = fill(model.wording.signed_note, &[("command", command)]);
     let _ = write!(
         out,
         "<section>\n<h2>Signed record</h2>\n<p>{note}</p>\n<dl>\n<dt>SHA-256</dt><dd><code>{}</code></dd>\n<dt>Key</dt><dd><code>{}</code></dd>\n</dl>\n<details>\n<summary>Show the record</summary>\n{}{text}{}\n</details>\n</section>\n",
-        escape_html(&story.report.digest),
-        escape_html(&story.report.key_id),
-        RECORD.0,
-        RECORD.1
+        escape_html(&model.report.digest),
+        escape_html(&model.report.key_id),
+        RECORD_DELIMITERS.0,
+        RECORD_DELIMITERS.1
     );
     Ok(())
 }

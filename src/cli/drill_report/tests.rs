@@ -1,14 +1,14 @@
 //! Tests for rendering, exporting and verifying drill reports.
 
 use super::*;
-use crate::cli::attest::tests::{key_of_seed, squeeze};
-use crate::cli::attest::{Verify, verify as verify_file};
+use crate::cli::attest::tests::{key_from_seed, normalize_whitespace};
+use crate::cli::attest::{VerifyArgs, verify as verify_file};
 use domicile_api::drill_record::DrillRecord;
 use domicile_rules::drill::reports::PAYLOAD_TYPE;
 use serde_json::{Value, json};
 
 /// Returns 100 samples at 200 commits per second, with an outage of 3.5 s that starts at second 40.
-fn seconds() -> Value {
+fn sample_seconds() -> Value {
     let second = |n: u32| match n {
         40 => json!([10, 4, 190]),
         41 | 42 => json!([0, 0, 200]),
@@ -18,17 +18,17 @@ fn seconds() -> Value {
     (0..100).map(second).collect()
 }
 
-fn failover(second: &str) -> Value {
+fn sample_failover(new_primary: &str) -> Value {
     let at = |after: &str| format!("2026-12-01T03:04:{after}Z");
     json!({
-        "term": 7, "primary": second, "previousPrimary": "consumers-1", "reason": "PrimarySilent",
+        "term": 7, "primary": new_primary, "previousPrimary": "consumers-1", "reason": "PrimarySilent",
         "detectedAt": at("13.000000"), "fencedAt": at("13.020000"), "electedAt": at("13.100000"),
         "promotedAt": at("13.300000"), "routedAt": at("13.350000"),
     })
 }
 
 /// Returns the record of a passed drill, with `overrides` merged in.
-fn record(changes: &Value) -> DrillRecord {
+fn sample_record(overrides: &Value) -> DrillRecord {
     let mut record = json!({
         "namespace": "records", "drill": "monthly", "store": "consumers", "storeUid": "u-1",
         "number": 0, "run": "drill-3f9a1c2e", "purpose": "Continuity plan 4.2, approved as CHG-1207",
@@ -38,33 +38,33 @@ fn record(changes: &Value) -> DrillRecord {
         "broken": "consumers-1", "brokenAt": "2026-12-01T03:04:10.000000Z",
         "measured": { "gapMillis": 3412, "acknowledged": 19_330, "lost": 0, "doubled": 0, "unanswered": 670, "late": 3,
                       "medianMicros": 2140, "primary": "consumers-3" },
-        "failover": failover("consumers-3"),
-        "secondsFrom": "2026-12-01T03:03:30.000000Z", "seconds": seconds(),
+        "failover": sample_failover("consumers-3"),
+        "secondsFrom": "2026-12-01T03:03:30.000000Z", "seconds": sample_seconds(),
         "copies": [
             { "instance": "consumers-1", "region": "us-west", "zone": "us-west-2a", "ready": true },
             { "instance": "consumers-2", "region": "us-west", "zone": "us-west-2b", "ready": true },
             { "instance": "consumers-3", "region": "us-east", "zone": "us-east-1a", "ready": true },
         ],
     });
-    json_patch::merge(&mut record, changes);
+    json_patch::merge(&mut record, overrides);
     serde_json::from_value(record).unwrap()
 }
 
 /// A signed report chain, as the operator stores it in the ConfigMap.
-struct Kept {
+struct StoredReports {
     envelopes: Vec<Envelope>,
     keys: BTreeMap<String, PublicKey>,
 }
 
-impl Kept {
-    fn of(changes: &[Value]) -> Self {
-        let key = key_of_seed(1);
+impl StoredReports {
+    fn new(overrides: &[Value]) -> Self {
+        let key = key_from_seed(1);
         let (mut envelopes, mut previous) = (Vec::new(), None);
-        for (number, changes) in (1..).zip(changes) {
+        for (number, overrides) in (1..).zip(overrides) {
             let record = DrillRecord {
                 number,
                 previous,
-                ..record(changes)
+                ..sample_record(overrides)
             };
             let envelope = key.sign_as(PAYLOAD_TYPE, &record).unwrap();
             previous = Some(envelope.payload_digest(PAYLOAD_TYPE).unwrap());
@@ -74,26 +74,26 @@ impl Kept {
         Self { envelopes, keys }
     }
 
-    fn answer(&self, number: Option<u64>, out: Option<&Path>) -> Result<String, String> {
-        let out = out.map(|path| (path, form(path).unwrap()));
-        let map = "monthly-reports";
-        answer(map, &self.envelopes, &self.keys, number, out).map_err(|e| format!("{e:#}"))
+    fn run(&self, number: Option<u64>, out: Option<&Path>) -> Result<String, String> {
+        let out = out.map(|path| (path, parse_output_format(path).unwrap()));
+        let config_map_name = "monthly-reports";
+        render_or_export(config_map_name, &self.envelopes, &self.keys, number, out).map_err(|e| format!("{e:#}"))
     }
 
     /// Exports to a temporary file with this name and returns its contents.
-    fn written(&self, name: &str, number: Option<u64>) -> String {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join(name);
-        self.answer(number, Some(&path)).unwrap();
+    fn export(&self, name: &str, number: Option<u64>) -> String {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(name);
+        self.run(number, Some(&path)).unwrap();
         std::fs::read_to_string(path).unwrap()
     }
 }
 
 /// Replaces hashes and the key ID with placeholders, because any change to a record changes its
 /// hash.
-fn named(text: &str, kept: &Kept) -> String {
-    let mut text = text.replace(&key_of_seed(1).public_key().id(), "KEY");
-    for (n, envelope) in (1..).zip(&kept.envelopes) {
+fn mask_hashes(text: &str, stored: &StoredReports) -> String {
+    let mut text = text.replace(&key_from_seed(1).public_key().id(), "KEY");
+    for (n, envelope) in (1..).zip(&stored.envelopes) {
         text = text.replace(
             &envelope.payload_digest(PAYLOAD_TYPE).unwrap(),
             &format!("HASH{n}"),
@@ -103,7 +103,7 @@ fn named(text: &str, kept: &Kept) -> String {
 }
 
 /// Returns three reports: a passed run in November, a skipped run, and a passed run in December.
-fn three() -> Kept {
+fn three_reports() -> StoredReports {
     let november = json!({
         "dueAt": "2026-11-01T03:00:00.000000Z", "brokenAt": "2026-11-01T03:04:10.000000Z",
         "measured": { "gapMillis": 3500, "primary": "consumers-2" }, "failover": null,
@@ -113,40 +113,40 @@ fn three() -> Kept {
         "verdict": "Skipped", "reasons": ["consumers-2 is not ready"],
         "run": null, "broken": null, "brokenAt": null, "measured": null, "failover": null, "seconds": [], "secondsFrom": null,
     });
-    Kept::of(&[november, skipped, json!({})])
+    StoredReports::new(&[november, skipped, json!({})])
 }
 
 /// Returns the visible text of a page, without markup, style sheet and embedded record.
-fn read(page: &str) -> Vec<String> {
-    let cut = |text: &str, begin: &str, end: &str| {
-        let (before, rest) = text.split_once(begin).unwrap();
+fn visible_text(page: &str) -> Vec<String> {
+    let remove_between = |text: &str, start: &str, end: &str| {
+        let (before, rest) = text.split_once(start).unwrap();
         format!("{before}{}", rest.split_once(end).unwrap().1)
     };
-    let page = cut(
-        &cut(page, "<style>", "</style>"),
+    let page = remove_between(
+        &remove_between(page, "<style>", "</style>"),
         "<pre id=\"record\">",
         "</pre>",
     );
     let tag = regex::Regex::new("<[^>]*>").unwrap();
     let text = tag.replace_all(&page, " ");
-    squeeze(&text)
+    normalize_whitespace(&text)
         .into_iter()
         .filter(|l| !l.is_empty())
         .collect()
 }
 
 #[test]
-fn invented_people_have_rows_of_their_own() {
+fn synthetic_requests_add_objectives() {
     let requests = json!({
         "accepted": 600, "open": 0, "lost": 0, "doubled": 0, "left": 0, "repeated": 3, "slowestMillis": 900, "doneSeconds": 95,
     });
     let spike = json!({ "requests": 600, "withinSeconds": 60 });
-    let asked = json!({ "requests": requests, "workflow": "consumers", "spike": spike });
-    let kept = Kept::of(&[json!({}), asked]);
-    let said = kept.answer(None, None).unwrap();
+    let with_requests = json!({ "requests": requests, "workflow": "consumers", "spike": spike });
+    let stored = StoredReports::new(&[json!({}), with_requests]);
+    let output = stored.run(None, None).unwrap();
     assert!(
-        !said.contains("PREVIOUS RUN"),
-        "a run without synthetic requests is not comparable: {said}"
+        !output.contains("PREVIOUS RUN"),
+        "a run without synthetic requests is not comparable: {output}"
     );
     for part in [
         "in a run with 600 synthetic erasure requests",
@@ -154,22 +154,22 @@ fn invented_people_have_rows_of_their_own() {
         "0 of 600",
         "synthetic data subjects are erased within 30 min",
     ] {
-        assert!(said.contains(part), "{part}: {said}");
+        assert!(output.contains(part), "{part}: {output}");
     }
 }
 
 #[test]
-fn a_report_in_a_terminal() {
-    let kept = three();
-    let said = kept.answer(None, None).unwrap();
+fn renders_text_report() {
+    let stored = three_reports();
+    let output = stored.run(None, None).unwrap();
     let expected = include_str!("../testdata/drill-report.txt");
-    assert_eq!(named(&said, &kept), expected);
+    assert_eq!(mask_hashes(&output, &stored), expected);
 }
 
 #[test]
-fn a_page_says_the_same() {
-    let kept = three();
-    let page = kept.written("page.html", None);
+fn renders_html_report() {
+    let stored = three_reports();
+    let page = stored.export("page.html", None);
     let expected = "\
 Passed: drill monthly of consumers
 Passed
@@ -191,39 +191,39 @@ Failover timeline
 3.30 s consumers-3 was promoted
 3.35 s Service consumers-rw was updated
 ";
-    let said = read(&page);
+    let output = visible_text(&page);
     let expected: Vec<&str> = expected.lines().collect();
-    assert_eq!(said.get(..expected.len()).unwrap(), expected);
-    for needed in [
+    assert_eq!(output.get(..expected.len()).unwrap(), expected);
+    for heading in [
         "Throughput and latency",
         "Instances at the end of the run",
         "Reviewed by on",
         "Follow-up actions",
         "Signed record",
     ] {
-        assert!(said.iter().any(|l| l == needed), "{needed}: {said:#?}");
+        assert!(output.iter().any(|l| l == heading), "{heading}: {output:#?}");
     }
     assert_eq!(page.matches("<path class=\"flow\"").count(), 1);
 }
 
 #[test]
-fn a_page_loads_nothing_and_runs_nothing() {
-    let page = three().written("page.html", None);
+fn html_has_no_scripts_or_external_resources() {
+    let page = three_reports().export("page.html", None);
     assert!(page.contains("default-src 'none'"));
-    for never in [
+    for forbidden in [
         "<script", "<link", "<img", "src=", "href=", "url(", "@import", "http:", "https:",
     ] {
-        assert!(!page.contains(never), "{never}");
+        assert!(!page.contains(forbidden), "{forbidden}");
     }
 }
 
 #[test]
-fn what_people_wrote_stays_text_everywhere() {
-    let evil = "</title><script>alert('x')</script><pre id=\"record\">{}</pre>\u{1b}[2J\u{202e}&";
-    let kept = Kept::of(&[
-        json!({ "purpose": evil, "reasons": [evil, evil], "verdict": "Failed", "expected": evil }),
+fn escapes_user_input_in_html_and_text() {
+    let malicious = "</title><script>alert('x')</script><pre id=\"record\">{}</pre>\u{1b}[2J\u{202e}&";
+    let stored = StoredReports::new(&[
+        json!({ "purpose": malicious, "reasons": [malicious, malicious], "verdict": "Failed", "expected": malicious }),
     ]);
-    let page = kept.written("page.html", None);
+    let page = stored.export("page.html", None);
     assert!(
         !page.contains("<script") && !page.contains('\u{1b}'),
         "{page}"
@@ -231,29 +231,29 @@ fn what_people_wrote_stays_text_everywhere() {
     assert_eq!(page.matches("<pre").count(), 1);
     assert_eq!(page.matches("</title>").count(), 1);
     assert!(page.contains("<bdi>&lt;/title&gt;&lt;script&gt;alert(&#39;x&#39;)"));
-    check_text("page.html", &page).unwrap();
-    let said = kept.answer(None, None).unwrap();
-    assert!(!said.contains(['\u{1b}', '\u{202e}']), "{said:?}");
+    verify_text("page.html", &page).unwrap();
+    let output = stored.run(None, None).unwrap();
+    assert!(!output.contains(['\u{1b}', '\u{202e}']), "{output:?}");
 }
 
 /// Runs `verify` on a file with this name and contents.
-fn check_text(name: &str, text: &str) -> Result<String, String> {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join(name);
+fn verify_text(name: &str, text: &str) -> Result<String, String> {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join(name);
     std::fs::write(&file, text).unwrap();
-    let args = Verify {
+    let args = VerifyArgs {
         file: file.clone(),
-        ..Verify::default()
+        ..VerifyArgs::default()
     };
-    let said = verify_file(&args).map_err(|e| format!("{e:#}"));
-    let plain = |text: String| text.replace(&file.display().to_string(), "FILE");
-    said.map(plain).map_err(plain)
+    let result = verify_file(&args).map_err(|e| format!("{e:#}"));
+    let mask_path = |text: String| text.replace(&file.display().to_string(), "FILE");
+    result.map(mask_path).map_err(mask_path)
 }
 
 #[test]
-fn a_page_and_a_file_of_all_reports_are_checked_offline() {
-    let kept = three();
-    let of_page = check_text("page.html", &kept.written("page.html", None)).unwrap();
+fn verifies_html_and_json_exports_offline() {
+    let stored = three_reports();
+    let html_summary = verify_text("page.html", &stored.export("page.html", None)).unwrap();
     let expected = "\
 FILE: verified reports 1 to 3 of drill records/monthly
   verdicts  2 Passed, 1 Skipped
@@ -261,14 +261,14 @@ FILE: verified reports 1 to 3 of drill records/monthly
   head      HASH3 (hash of the last report)
   previous  none (the chain starts with report 1)
 ";
-    let said = named(&of_page, &kept);
-    assert!(said.starts_with(expected), "{said}");
-    assert!(said.contains("then pass it with --key"), "{said}");
+    let output = mask_hashes(&html_summary, &stored);
+    assert!(output.starts_with(expected), "{output}");
+    assert!(output.contains("then pass it with --key"), "{output}");
     assert_eq!(
-        check_text("all.json", &kept.written("all.json", None)).unwrap(),
-        of_page
+        verify_text("all.json", &stored.export("all.json", None)).unwrap(),
+        html_summary
     );
-    let one = check_text("one.json", &kept.written("one.json", Some(2))).unwrap();
+    let single_summary = verify_text("one.json", &stored.export("one.json", Some(2))).unwrap();
     let expected = "\
 FILE: verified report 2 of drill records/monthly
   verdicts  1 Skipped
@@ -276,121 +276,121 @@ FILE: verified report 2 of drill records/monthly
   head      HASH2 (hash of the last report)
   previous  HASH1 (hash of report 1)
 ";
-    assert!(named(&one, &kept).starts_with(expected), "{one}");
+    assert!(mask_hashes(&single_summary, &stored).starts_with(expected), "{single_summary}");
 }
 
 #[test]
-fn a_changed_page_is_found_out() {
-    let kept = three();
-    let page = kept.written("page.html", None);
-    let refused = |from: &str, to: &str| {
+fn rejects_tampered_html() {
+    let stored = three_reports();
+    let page = stored.export("page.html", None);
+    let tamper_error = |from: &str, to: &str| {
         assert!(page.contains(from), "{from}");
-        check_text("page.html", &page.replacen(from, to, 1)).unwrap_err()
+        verify_text("page.html", &page.replacen(from, to, 1)).unwrap_err()
     };
-    let said = refused("after 3.4 s", "after 0.4 s");
+    let output = tamper_error("after 3.4 s", "after 0.4 s");
     assert!(
-        said.contains("verification of FILE FAILED: the page does not match its signed record"),
-        "{said}"
+        output.contains("verification of FILE FAILED: the page does not match its signed record"),
+        "{output}"
     );
     assert!(
-        said.contains(
+        output.contains(
             "states: PASSED  When the primary pod was killed, store consumers accepted writes again after 3.4 s"
         ),
-        "{said}"
+        "{output}"
     );
     // Simulate a page from another version, which may render differently.
-    let elder = page.replacen(page::MAKER, "domicile 0.0.1 (layout 2)", 1);
-    assert!(check_text("page.html", &elder).is_ok());
-    let said = check_text(
+    let older_page = page.replacen(page::CURRENT_GENERATOR, "domicile 0.0.1 (layout 2)", 1);
+    assert!(verify_text("page.html", &older_page).is_ok());
+    let output = verify_text(
         "page.html",
-        &elder.replacen("after 3.4 s", "after 0.4 s", 1),
+        &older_page.replacen("after 3.4 s", "after 0.4 s", 1),
     )
     .unwrap_err();
-    assert!(said.contains("generated by another version"), "{said}");
-    let payload = &kept.envelopes[2].payload;
-    let said = refused(&payload[100..140], &payload[101..141]);
-    assert!(said.contains("entry 3 of the file"), "{said}");
-    assert!(refused("id=\"record\"", "id=\"other\"").contains("its signed record was removed"));
+    assert!(output.contains("generated by another version"), "{output}");
+    let payload = &stored.envelopes[2].payload;
+    let output = tamper_error(&payload[100..140], &payload[101..141]);
+    assert!(output.contains("entry 3 of the file"), "{output}");
+    assert!(tamper_error("id=\"record\"", "id=\"other\"").contains("its signed record was removed"));
 }
 
 #[test]
-fn a_hole_in_a_file_is_found() {
-    let kept = three();
-    let mut file: ReportFile = serde_json::from_str(&kept.written("all.json", None)).unwrap();
+fn rejects_export_with_missing_report() {
+    let stored = three_reports();
+    let mut file: ReportFile = serde_json::from_str(&stored.export("all.json", None)).unwrap();
     file.reports.remove(1);
-    let said = check_text("all.json", &serde_json::to_string(&file).unwrap()).unwrap_err();
+    let output = verify_text("all.json", &serde_json::to_string(&file).unwrap()).unwrap_err();
     assert!(
-        said.contains("expected report 2 after report 1: reports are missing"),
-        "{said}"
+        output.contains("expected report 2 after report 1: reports are missing"),
+        "{output}"
     );
 }
 
 #[test]
-fn what_is_not_there_is_said() {
-    let kept = three();
-    let said = kept.answer(Some(4), None).unwrap_err();
-    assert_eq!(said, "report 4 not found: the retained reports are 1 to 3");
+fn rejects_unknown_number_bad_format_and_broken_chain() {
+    let stored = three_reports();
+    let output = stored.run(Some(4), None).unwrap_err();
+    assert_eq!(output, "report 4 not found: the retained reports are 1 to 3");
     assert!(
-        form(Path::new("report.pdf"))
+        parse_output_format(Path::new("report.pdf"))
             .unwrap_err()
             .to_string()
             .contains(".html")
     );
-    let mut changed = three();
-    changed.envelopes.swap(0, 1);
-    let said = changed.answer(None, None).unwrap_err();
+    let mut reordered = three_reports();
+    reordered.envelopes.swap(0, 1);
+    let output = reordered.run(None, None).unwrap_err();
     assert!(
-        said.contains("ConfigMap monthly-reports failed verification"),
-        "{said}"
+        output.contains("ConfigMap monthly-reports failed verification"),
+        "{output}"
     );
 }
 
 #[test]
-fn only_what_was_measured_alike_is_last_time() {
-    let other = json!({ "load": { "commitsPerSecond": 20 } });
-    let page = Kept::of(&[other, json!({})]).written("page.html", None);
+fn baseline_requires_identical_settings() {
+    let different_load = json!({ "load": { "commitsPerSecond": 20 } });
+    let page = StoredReports::new(&[different_load, json!({})]).export("page.html", None);
     assert!(!page.contains("Previous run"));
     // Without a baseline, the page embeds only its own report.
     assert!(
-        check_text("page.html", &page)
+        verify_text("page.html", &page)
             .unwrap()
             .starts_with("FILE: verified report 2 of")
     );
 }
 
 #[test]
-fn what_was_not_compared_is_not_called_whole() {
+fn unchecked_objective_is_reported_as_not_measured() {
     let stopped = json!({
         "verdict": "Stopped", "reasons": ["no commit came through for 30 s"],
         "measured": { "gapMillis": 30_000, "primary": null }, "failover": null,
     });
-    let kept = Kept::of(&[stopped]);
-    let said = kept.answer(None, None).unwrap();
+    let stored = StoredReports::new(&[stopped]);
+    let output = stored.run(None, None).unwrap();
     assert!(
-        said.starts_with(
+        output.starts_with(
             "STOPPED  The drill was stopped early: no commit came through for 30 s.\n"
         ),
-        "{said}"
+        "{output}"
     );
-    let said = squeeze(&said);
+    let output = normalize_whitespace(&output);
     assert!(
-        said.contains(&"? RPO: no acknowledged commit is lost not measured".to_owned()),
-        "{said:#?}"
+        output.contains(&"? RPO: no acknowledged commit is lost not measured".to_owned()),
+        "{output:#?}"
     );
     assert!(
-        said.contains(&"FAIL RTO: writes resume within 10 s after 30 s".to_owned()),
-        "{said:#?}"
+        output.contains(&"FAIL RTO: writes resume within 10 s after 30 s".to_owned()),
+        "{output:#?}"
     );
 }
 
 #[test]
-fn a_skipped_run_shows_why_and_no_figures() {
-    let said = three().answer(Some(2), None).unwrap();
+fn skipped_run_shows_reason_and_no_objectives() {
+    let output = three_reports().run(Some(2), None).unwrap();
     assert!(
-        said.starts_with("SKIPPED  The drill was skipped because its preconditions were not met: consumers-2 is not ready.\n"),
-        "{said}"
+        output.starts_with("SKIPPED  The drill was skipped because its preconditions were not met: consumers-2 is not ready.\n"),
+        "{output}"
     );
-    assert!(!said.contains("OBJECTIVE"), "{said}");
+    assert!(!output.contains("OBJECTIVE"), "{output}");
 }
 
 /// Pages written by the last release with layout 1. Together they cover every verdict, fault and text of that layout.
@@ -407,13 +407,13 @@ const LAYOUT_1_PAGES: [&str; 7] = [
 #[test]
 fn layout_1_pages_verify_unless_modified() {
     for page in LAYOUT_1_PAGES {
-        check_text("page.html", page).unwrap();
+        verify_text("page.html", page).unwrap();
         for (from, to) in [
             ("<h1>", "<h1>Not: "),
             ("What we change", "Follow-up actions"),
-            (page::LAYOUT_1_GENERATOR, page::MAKER),
+            (page::LAYOUT_1_GENERATOR, page::CURRENT_GENERATOR),
         ] {
-            let error = check_text("page.html", &page.replacen(from, to, 1)).unwrap_err();
+            let error = verify_text("page.html", &page.replacen(from, to, 1)).unwrap_err();
             assert!(
                 error.contains("does not match its signed record"),
                 "{error}"
@@ -425,10 +425,10 @@ fn layout_1_pages_verify_unless_modified() {
 /// Also writes the page to the file named by `DOMICILE_DRILL_REPORT_PAGE`, for the screenshot in the manual.
 #[test]
 fn new_pages_are_marked_with_their_layout() {
-    let page = three().written("page.html", None);
+    let page = three_reports().export("page.html", None);
     let relabeled = page.replacen(" (layout 2)", "", 1);
-    assert!(check_text("page.html", &page).is_ok());
-    assert!(check_text("page.html", &relabeled).is_err());
+    assert!(verify_text("page.html", &page).is_ok());
+    assert!(verify_text("page.html", &relabeled).is_err());
     if let Some(path) = std::env::var_os("DOMICILE_DRILL_REPORT_PAGE") {
         std::fs::write(path, page).unwrap();
     }
@@ -442,9 +442,9 @@ fn placeholders_in_values_are_not_expanded() {
 
 #[test]
 fn reports_are_printed_as_json() {
-    let kept = three();
+    let stored = three_reports();
     let reports = |number| {
-        let text = kept.answer(number, Some(Path::new("json"))).unwrap();
+        let text = stored.run(number, Some(Path::new("json"))).unwrap();
         let document: Value = serde_json::from_str(&text).unwrap();
         document["reports"].as_array().unwrap().clone()
     };
@@ -454,16 +454,16 @@ fn reports_are_printed_as_json() {
     assert_eq!(all[2]["record"]["previous"], all[1]["hash"]);
     assert_eq!(reports(Some(2)), all[1..2]);
     assert_eq!(
-        kept.answer(None, Some(Path::new("text"))),
-        kept.answer(None, None)
+        stored.run(None, Some(Path::new("text"))),
+        stored.run(None, None)
     );
 }
 
 #[test]
-fn the_result_of_verification_is_available_as_json() {
-    let page = three().written("page.html", None);
-    let (file, known) = (Path::new("page.html"), TrustAnchors::default());
-    let result = verify_json(file, &page, &known).unwrap();
+fn renders_verification_result_as_json() {
+    let page = three_reports().export("page.html", None);
+    let (file, anchors) = (Path::new("page.html"), TrustAnchors::default());
+    let result = verify_json(file, &page, &anchors).unwrap();
     assert_eq!(result["drill"], "monthly");
     assert_eq!(result["keysTrusted"], false);
     assert_eq!(result["reports"][1]["verdict"], "Skipped");
@@ -472,7 +472,7 @@ fn the_result_of_verification_is_available_as_json() {
         verify_json(
             file,
             &page.replacen("after 3.4 s", "after 0.4 s", 1),
-            &known
+            &anchors
         )
         .is_err()
     );

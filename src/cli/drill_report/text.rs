@@ -2,172 +2,172 @@
 
 use jiff::SignedDuration;
 
-use super::course::Course;
-use super::story::{self, Story, grouped};
+use super::course::TimeSeries;
+use super::story::{self, ReportModel, format_thousands};
 use super::wording::CURRENT;
-use crate::cli::requests::page::Page;
-use crate::cli::status::columns;
+use crate::cli::requests::page::TerminalText;
+use crate::cli::status::format_table;
 use domicile_api::drill_record::InstanceLocation;
 use domicile_api::failover_drill::{DrillVerdict, FaultKind};
 use domicile_operator::drills::status;
 use domicile_rules::drill::reports::VerifiedReport;
 
 /// Column at which sentences are wrapped.
-const WIDTH: usize = 88;
+const WRAP_WIDTH: usize = 88;
 /// Maximum width of a sparkline, in columns.
-const COURSE: usize = 60;
+const SPARKLINE_WIDTH: usize = 60;
 
 /// Renders one report.
-pub(super) fn text(story: &Story<'_>) -> String {
-    let record = &story.report.record;
-    let mut page = Page::default();
+pub(super) fn render(model: &ReportModel<'_>) -> String {
+    let record = &model.report.record;
+    let mut out = TerminalText::default();
     let verdict = status::verdict_reason(record.verdict).to_uppercase();
     let indent = " ".repeat(verdict.len() + 2);
-    let mut lines = wrapped(&story.headline());
-    lines.extend(story.more_reasons().iter().flat_map(|r| wrapped(r)));
-    lines.extend(record.purpose.iter().flat_map(|p| wrapped(p)));
-    lines.push(story.occasion());
+    let mut lines = wrap(&model.headline());
+    lines.extend(model.additional_reasons().iter().flat_map(|r| wrap(r)));
+    lines.extend(record.purpose.iter().flat_map(|p| wrap(p)));
+    lines.push(model.subtitle());
     for (n, line) in lines.iter().enumerate() {
-        let begin = if n == 0 {
+        let prefix = if n == 0 {
             format!("{verdict}  ")
         } else {
             indent.clone()
         };
-        page.line(format!("{begin}{line}"));
+        out.push_line(format!("{prefix}{line}"));
     }
-    expectations(&mut page, story);
-    let milestones = story.milestones();
+    write_objectives(&mut out, model);
+    let milestones = model.milestones();
     if !milestones.is_empty() {
-        page.line("");
+        out.push_line("");
     }
     for milestone in milestones {
-        page.line(format!(
+        out.push_line(format!(
             "  {:>7}  {}",
-            after(milestone.after),
-            milestone.what
+            format_offset(milestone.offset),
+            milestone.description
         ));
     }
-    if let Some(course) = Course::of(record) {
-        draw(&mut page, &course, record.fault.kind);
+    if let Some(series) = TimeSeries::from_record(record) {
+        write_sparklines(&mut out, &series, record.fault.kind);
     }
-    places(&mut page, &record.copies);
-    page.line("");
-    for (name, value) in story.settings() {
-        page.line(format!("  {name:<22}{value}"));
+    write_instances(&mut out, &record.copies);
+    out.push_line("");
+    for (name, value) in model.run_details() {
+        out.push_line(format!("  {name:<22}{value}"));
     }
-    page.line(format!("  {:<22}{}", "Record SHA-256", story.report.digest));
-    page.line(format!("  {:<22}{}", "Signing key", story.report.key_id));
-    page.text()
+    out.push_line(format!("  {:<22}{}", "Record SHA-256", model.report.digest));
+    out.push_line(format!("  {:<22}{}", "Signing key", model.report.key_id));
+    out.into_string()
 }
 
 /// Renders a table of all retained reports, newest first.
-pub(super) fn kept(reports: &[VerifiedReport]) -> String {
+pub(super) fn render_history(reports: &[VerifiedReport]) -> String {
     let mut rows = vec![["REPORT", "SCHEDULED", "VERDICT", "RTO", "REASON"].map(str::to_owned)];
     for report in reports.iter().rev() {
         let record = &report.record;
-        let gap = record.measured.as_ref().filter(|_| record.broken.is_some());
+        let measured = record.measured.as_ref().filter(|_| record.broken.is_some());
         let passed = record.verdict == DrillVerdict::Passed;
-        let why = record.reasons.first().filter(|_| !passed);
+        let reason = record.reasons.first().filter(|_| !passed);
         rows.push([
             record.number.to_string(),
-            story::moment(&record.due_at),
+            story::format_time(&record.due_at),
             status::verdict_reason(record.verdict).to_owned(),
-            gap.map_or_else(|| "-".to_owned(), |m| story::seconds(m.gap_millis)),
-            why.cloned().unwrap_or_default(),
+            measured.map_or_else(|| "-".to_owned(), |m| story::format_millis(m.gap_millis)),
+            reason.cloned().unwrap_or_default(),
         ]);
     }
-    lines(&rows)
+    render_table(&rows)
 }
 
-fn expectations(page: &mut Page, story: &Story<'_>) {
-    let all = story.expectations();
-    if all.is_empty() {
+fn write_objectives(out: &mut TerminalText, model: &ReportModel<'_>) {
+    let objectives = model.objectives();
+    if objectives.is_empty() {
         return;
     }
-    let last = story.last_time().map(|day| format!("PREVIOUS RUN, {day}"));
-    let head = ["", "OBJECTIVE", "RESULT"].map(str::to_owned);
-    let [mark, expected, measured] = head;
-    let mut rows = vec![[mark, expected, measured, last.unwrap_or_default()]];
-    for it in all {
-        let mark = match it.held {
+    let previous_heading = model.baseline_date().map(|day| format!("PREVIOUS RUN, {day}"));
+    let header = ["", "OBJECTIVE", "RESULT"].map(str::to_owned);
+    let [mark, expected, measured] = header;
+    let mut rows = vec![[mark, expected, measured, previous_heading.unwrap_or_default()]];
+    for objective in objectives {
+        let mark = match objective.met {
             Some(true) => "ok",
             Some(false) => "FAIL",
             None => "?",
         };
-        rows.push([mark.to_owned(), it.expected, it.measured, it.before]);
+        rows.push([mark.to_owned(), objective.expected, objective.measured, objective.previous]);
     }
-    page.line("");
-    for line in columns(&rows).lines() {
-        page.line(line);
+    out.push_line("");
+    for line in format_table(&rows).lines() {
+        out.push_line(line);
     }
 }
 
-fn draw(page: &mut Page, course: &Course<'_>, fault: FaultKind) {
-    page.line("");
-    if let Some(block) = course.fault_in_blocks(COURSE) {
-        page.line(format!(
+fn write_sparklines(out: &mut TerminalText, series: &TimeSeries<'_>, fault: FaultKind) {
+    out.push_line("");
+    if let Some(column) = series.fault_column(SPARKLINE_WIDTH) {
+        out.push_line(format!(
             "  {:<18}{}v {}",
             "",
-            " ".repeat(block),
-            CURRENT.fault(fault)
+            " ".repeat(column),
+            CURRENT.describe_fault(fault)
         ));
     }
-    for (name, blocks, top) in [
+    for (name, sparkline, peak) in [
         (
             "commits/s",
-            course.rate_in_blocks(COURSE),
-            format!("peak {}", grouped(course.most().into())),
+            series.rate_sparkline(SPARKLINE_WIDTH),
+            format!("peak {}", format_thousands(series.peak_rate().into())),
         ),
         (
             "max latency",
-            course.slowest_in_blocks(COURSE),
-            format!("peak {}", story::seconds(course.slowest().into())),
+            series.latency_sparkline(SPARKLINE_WIDTH),
+            format!("peak {}", story::format_millis(series.max_latency_millis().into())),
         ),
     ] {
-        page.line(format!("  {name:<18}{blocks}  {top}"));
+        out.push_line(format!("  {name:<18}{sparkline}  {peak}"));
     }
 }
 
-fn places(page: &mut Page, copies: &[InstanceLocation]) {
-    if copies.is_empty() {
+fn write_instances(out: &mut TerminalText, instances: &[InstanceLocation]) {
+    if instances.is_empty() {
         return;
     }
-    let or = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".to_owned());
+    let or_dash = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".to_owned());
     let mut rows = vec![["INSTANCE", "REGION", "ZONE", "READY"].map(str::to_owned)];
-    for copy in copies {
-        let ready = if copy.ready { "yes" } else { "no" };
+    for instance in instances {
+        let ready = if instance.ready { "yes" } else { "no" };
         rows.push([
-            copy.instance.clone(),
-            or(&copy.region),
-            or(&copy.zone),
+            instance.instance.clone(),
+            or_dash(&instance.region),
+            or_dash(&instance.zone),
             ready.to_owned(),
         ]);
     }
-    page.line("");
-    for line in columns(&rows).lines() {
-        page.line(line);
+    out.push_line("");
+    for line in format_table(&rows).lines() {
+        out.push_line(line);
     }
 }
 
-fn lines<const N: usize>(rows: &[[String; N]]) -> String {
-    let mut page = Page::default();
-    for line in columns(rows).lines() {
-        page.line(line);
+fn render_table<const N: usize>(rows: &[[String; N]]) -> String {
+    let mut out = TerminalText::default();
+    for line in format_table(rows).lines() {
+        out.push_line(line);
     }
-    page.text()
+    out.into_string()
 }
 
 /// Formats the time since the fault.
-pub(super) fn after(time: SignedDuration) -> String {
-    format!("{:.2} s", time.as_secs_f64())
+pub(super) fn format_offset(offset: SignedDuration) -> String {
+    format!("{:.2} s", offset.as_secs_f64())
 }
 
 /// Wraps text at [`WRAP_WIDTH`].
-fn wrapped(text: &str) -> Vec<String> {
+fn wrap(text: &str) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in text.split_whitespace() {
         match lines.last_mut() {
-            Some(line) if line.chars().count() + word.chars().count() < WIDTH => {
+            Some(line) if line.chars().count() + word.chars().count() < WRAP_WIDTH => {
                 line.push(' ');
                 line.push_str(word);
             }

@@ -131,7 +131,7 @@ pub(super) static CURRENT: Wording = Wording {
 
 impl Wording {
     /// Returns a clause that describes the fault.
-    pub(super) fn fault(&self, fault: FaultKind) -> &'static str {
+    pub(super) fn describe_fault(&self, fault: FaultKind) -> &'static str {
         match fault {
             FaultKind::PodKilled => self.pod_killed,
             FaultKind::HandOver => self.switchover,

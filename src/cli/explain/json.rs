@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use kube::ResourceExt as _;
 use serde_json::{Value, json};
 
-use super::{FailureDomain, REQUEST_ANNOTATIONS, is_notable, non_voters, ranked, scenarios};
+use super::{FailureDomain, REQUEST_ANNOTATIONS, is_notable, non_voters, rank_candidates, failure_scenarios};
 use crate::cli::output::condition_json;
 use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::{Durability, PrivacyDataStoreStatus};
@@ -18,7 +18,7 @@ use domicile_rules::whatif::{CommitStatus, FailureForecast, Voter, quorum_config
 pub(super) fn explanation(store: &PrivacyDataStore) -> Value {
     let store = &store.with_remote_instances();
     let status = store.status.clone().unwrap_or_default();
-    let agreed = quorum_configuration(store);
+    let config = quorum_configuration(store);
     let conditions: Vec<Value> = status
         .conditions
         .iter()
@@ -40,23 +40,23 @@ pub(super) fn explanation(store: &PrivacyDataStore) -> Value {
         .map(|i| &i.name)
         .collect();
     let primary = primary::current(store).map(|leader| {
-        let entry = status.instances.iter().find(|i| i.name == leader.name);
+        let instance = status.instances.iter().find(|i| i.name == leader.name);
         let (region, zone) = (
-            entry.and_then(|e| e.region.as_ref()),
-            entry.and_then(|e| e.zone.as_ref()),
+            instance.and_then(|e| e.region.as_ref()),
+            instance.and_then(|e| e.zone.as_ref()),
         );
         json!({ "name": leader.name, "term": leader.term, "region": region, "zone": zone })
     });
-    let last_failover = status.last_failover.as_ref().map(|last| {
-        let at = last.promoted_at.as_ref().or(last.elected_at.as_ref()).map(|at| at.0);
-        json!({ "primary": last.primary, "previousPrimary": last.previous_primary, "term": last.term, "reason": last.reason, "at": at })
+    let last_failover = status.last_failover.as_ref().map(|failover| {
+        let at = failover.promoted_at.as_ref().or(failover.elected_at.as_ref()).map(|at| at.0);
+        json!({ "primary": failover.primary, "previousPrimary": failover.previous_primary, "term": failover.term, "reason": failover.reason, "at": at })
     });
     let mut forecasts = Vec::new();
-    if let Some(agreed) = &agreed {
-        for (domain, forecast) in scenarios(&status, agreed) {
-            forecasts.push(scenario(
+    if let Some(config) = &config {
+        for (domain, forecast) in failure_scenarios(&status, config) {
+            forecasts.push(scenario_json(
                 &status,
-                agreed,
+                config,
                 store.spec.durability,
                 domain,
                 &forecast,
@@ -72,7 +72,7 @@ pub(super) fn explanation(store: &PrivacyDataStore) -> Value {
         "leaving": leaving,
         "primary": primary,
         "durability": store.spec.durability,
-        "quorum": agreed.as_ref().map(|agreed| quorum(&status, agreed)),
+        "quorum": config.as_ref().map(|config| quorum_json(&status, config)),
         "lastFailover": last_failover,
         "scenarios": forecasts,
     })
@@ -82,21 +82,21 @@ fn instance_names<'a>(voters: impl IntoIterator<Item = &'a Voter>) -> Vec<&'a st
     voters.into_iter().map(|voter| instance_name(voter)).collect()
 }
 
-fn quorum(status: &PrivacyDataStoreStatus, agreed: &Configuration<Voter>) -> Value {
+fn quorum_json(status: &PrivacyDataStoreStatus, config: &Configuration<Voter>) -> Value {
     json!({
-        "voters": instance_names(&agreed.voters),
-        "hasWitness": agreed.witness.is_some(),
-        "majority": agreed.voters.len() / 2 + 1,
-        "nonVoters": non_voters(status, agreed),
-        "acks": agreed.sync.acks,
-        "synchronousStandbys": instance_names(&agreed.sync.members),
-        "eligiblePrimaries": instance_names(&agreed.may_be_primary),
+        "voters": instance_names(&config.voters),
+        "hasWitness": config.witness.is_some(),
+        "majority": config.voters.len() / 2 + 1,
+        "nonVoters": non_voters(status, config),
+        "acks": config.sync.acks,
+        "synchronousStandbys": instance_names(&config.sync.members),
+        "eligiblePrimaries": instance_names(&config.may_be_primary),
     })
 }
 
-fn scenario(
+fn scenario_json(
     status: &PrivacyDataStoreStatus,
-    agreed: &Configuration<Voter>,
+    config: &Configuration<Voter>,
     durability: Durability,
     domain: FailureDomain<'_>,
     forecast: &FailureForecast,
@@ -112,16 +112,16 @@ fn scenario(
         FailureForecast::PrimarySurvives(commits) => ("primaryUnchanged", Vec::new(), commits),
         FailureForecast::Failover(candidates, commits) => (
             "failover",
-            ranked(status, candidates, &agreed.primary),
+            rank_candidates(status, candidates, &config.primary),
             commits,
         ),
-        FailureForecast::Unavailable { reason: why, may_lose_commits: blind } => {
-            let loss = match (*blind, durability) {
+        FailureForecast::Unavailable { reason, may_lose_commits } => {
+            let loss = match (*may_lose_commits, durability) {
                 (false, _) => "none",
                 (true, Durability::Required) => "noneAfterRecovery",
                 (true, Durability::Preferred) => "possible",
             };
-            return json!({ "failure": failure, "outcome": "unavailable", "message": why, "commits": "stop", "dataLoss": loss });
+            return json!({ "failure": failure, "outcome": "unavailable", "message": reason, "commits": "stop", "dataLoss": loss });
         }
     };
     let (commits, missing) = match commits {

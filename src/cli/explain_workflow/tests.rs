@@ -25,7 +25,7 @@ fn workflow(status: &Value) -> Value {
 
 /// Returns a worker Deployment whose `replicas` field is owned by the field manager `manager`.
 fn deployment(region: &str, replicas: i32, ready: i32, manager: &str) -> Arc<Deployment> {
-    let found = json!({
+    let object = json!({
         "metadata": {
             "name": format!("consumers-rights-worker-{region}"), "namespace": "records",
             "managedFields": [{ "manager": manager, "operation": "Update", "fieldsV1": { "f:spec": { "f:replicas": {} } } }],
@@ -33,17 +33,17 @@ fn deployment(region: &str, replicas: i32, ready: i32, manager: &str) -> Arc<Dep
         "spec": { "replicas": replicas, "selector": {}, "template": {} },
         "status": { "readyReplicas": ready },
     });
-    Arc::new(serde_json::from_value(found).unwrap())
+    Arc::new(serde_json::from_value(object).unwrap())
 }
 
-fn picture(workflow: Value, deployments: Option<Vec<Arc<Deployment>>>) -> Picture {
-    Picture {
+fn snapshot(workflow: Value, deployments: Option<Vec<Arc<Deployment>>>) -> WorkflowSnapshot {
+    WorkflowSnapshot {
         workflow: serde_json::from_value(workflow).unwrap(),
         deployments,
     }
 }
 
-fn busy() -> Value {
+fn busy_workflow() -> Value {
     workflow(&json!({
         "backlog": { "open": 1204, "projectedLate": 30, "nearestDeadline": "2026-12-04T09:00:00Z" },
         "pools": [
@@ -61,11 +61,11 @@ fn busy() -> Value {
 }
 
 #[test]
-fn the_explanation() {
-    let ours = domicile_api::names::OPERATOR_FIELD_MANAGER;
+fn explains_pools_conditions_and_actions() {
+    let operator_manager = domicile_api::names::OPERATOR_FIELD_MANAGER;
     let deployments = vec![
-        deployment("us-west", 4, 1, ours),
-        deployment("us-east", 0, 0, ours),
+        deployment("us-west", 4, 1, operator_manager),
+        deployment("us-east", 0, 0, operator_manager),
     ];
     let expected = "\
 records/consumers  the operator scales the workers to meet the deadlines (scaling: Enforce)
@@ -87,12 +87,12 @@ RECOMMENDED ACTIONS
   3 of 4 workers in us-west are not ready. If this persists, run: \
     kubectl -n records describe pods -l domicile.dev/workflow=consumers,domicile.dev/region=us-west
 ";
-    assert_eq!(render(&picture(busy(), Some(deployments)), now()), expected);
+    assert_eq!(render(&snapshot(busy_workflow(), Some(deployments)), now()), expected);
 }
 
 #[test]
-fn who_else_sets_the_number_can_be_found_and_the_number_given_back() {
-    let mut workflow = busy();
+fn recommends_take_replicas_when_scaled_externally() {
+    let mut workflow = busy_workflow();
     workflow["status"]["conditions"] = json!([condition(
         "Scaled",
         "False",
@@ -100,7 +100,7 @@ fn who_else_sets_the_number_can_be_found_and_the_number_given_back() {
         "an autoscaler sets it"
     )]);
     let deployments = vec![deployment("us-west", 3, 3, "kube-controller-manager")];
-    let text = render(&picture(workflow.clone(), Some(deployments)), now());
+    let text = render(&snapshot(workflow.clone(), Some(deployments)), now());
     assert!(
         text.contains(
             "kubectl -n records annotate rwf consumers domicile.dev/take-replicas=us-west\n"
@@ -112,7 +112,7 @@ fn who_else_sets_the_number_can_be_found_and_the_number_given_back() {
         "{text}"
     );
     // If Deployments cannot be listed, the command has a placeholder for the region.
-    let text = render(&picture(workflow, None), now());
+    let text = render(&snapshot(workflow, None), now());
     assert!(
         text.contains("domicile.dev/take-replicas=REGION\n"),
         "{text}"
@@ -124,13 +124,13 @@ fn who_else_sets_the_number_can_be_found_and_the_number_given_back() {
 }
 
 #[test]
-fn what_is_not_known_is_said_to_be_so() {
-    let mut unread = busy();
-    unread["status"]["conditions"] = json!([
+fn reports_unknown_values() {
+    let mut ledger_unreachable = busy_workflow();
+    ledger_unreachable["status"]["conditions"] = json!([
         condition("BacklogKnown", "False", "LedgerUnreachable", "it is away"),
         condition("DeadlinesFeasible", "Unknown", "Unknown", "who knows"),
     ]);
-    let text = render(&picture(unread, Some(vec![])), now());
+    let text = render(&snapshot(ledger_unreachable, Some(vec![])), now());
     for part in [
         "; the number of late requests is unknown\n",
         "BacklogKnown       False    it is away\n",
@@ -138,32 +138,32 @@ fn what_is_not_known_is_said_to_be_so() {
     ] {
         assert!(text.contains(part), "{part} in\n{text}");
     }
-    let young = render(&picture(workflow(&json!({})), Some(vec![])), now());
+    let without_status = render(&snapshot(workflow(&json!({})), Some(vec![])), now());
     for part in [
         "the number of open requests is unknown",
         "us-west  ?       ?        none yet  ?      1    4\n",
         "the operator has not reported a status yet\n",
         "RECOMMENDED ACTIONS\n  wait for the first reconcile.",
     ] {
-        assert!(young.contains(part), "{part} in\n{young}");
+        assert!(without_status.contains(part), "{part} in\n{without_status}");
     }
 }
 
 #[test]
-fn whoever_has_paused_or_only_wants_advice_is_told() {
-    let mut quiet = workflow(&json!({
+fn reports_recommend_mode_and_paused_workflow() {
+    let mut idle = workflow(&json!({
         "backlog": { "open": 0, "projectedLate": 0 },
         "conditions": [condition("Ready", "True", "AsSpecified", "all is there")],
     }));
-    quiet["spec"]["workers"]["scaling"] = json!("Recommend");
-    let text = render(&picture(quiet.clone(), Some(vec![])), now());
+    idle["spec"]["workers"]["scaling"] = json!("Recommend");
+    let text = render(&snapshot(idle.clone(), Some(vec![])), now());
     assert!(
         text.contains("(scaling: Recommend)\n  no open requests\n"),
         "{text}"
     );
     assert!(text.ends_with("RECOMMENDED ACTIONS\n  none\n"), "{text}");
-    quiet["metadata"]["annotations"] = json!({ "domicile.dev/pause": "true" });
-    let text = render(&picture(quiet, Some(vec![])), now());
+    idle["metadata"]["annotations"] = json!({ "domicile.dev/pause": "true" });
+    let text = render(&snapshot(idle, Some(vec![])), now());
     assert!(
         text.contains("annotate rwf consumers domicile.dev/pause-\n"),
         "{text}"
@@ -178,7 +178,7 @@ fn json_has_numbers_and_null_for_unknown_values() {
         4,
         domicile_api::names::OPERATOR_FIELD_MANAGER,
     )];
-    let document = to_json(&picture(busy(), Some(deployments)));
+    let document = to_json(&snapshot(busy_workflow(), Some(deployments)));
     assert_eq!(
         document["backlog"],
         json!({ "open": 1204, "nearestDeadline": "2026-12-04T09:00:00Z", "projectedLate": 30 })
@@ -195,10 +195,10 @@ fn json_has_numbers_and_null_for_unknown_values() {
     }
     assert_eq!(document["conditions"][0]["reason"], "TooFewWorkers");
     assert_eq!(document["recommendedActions"].as_array().unwrap().len(), 1);
-    let mut unknown = busy();
+    let mut unknown = busy_workflow();
     unknown["status"]["conditions"] =
         json!([condition("DeadlinesFeasible", "Unknown", "Unknown", "m")]);
-    let document = to_json(&picture(unknown, None));
+    let document = to_json(&snapshot(unknown, None));
     assert!(
         document["backlog"]["projectedLate"].is_null()
             && document["pools"][0]["replicas"].is_null()

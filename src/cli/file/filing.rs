@@ -11,27 +11,27 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use crate::cli::gateway_session::{GatewaySession, TOKEN_SECONDS};
+use crate::cli::gateway_session::{GatewaySession, TOKEN_TTL_SECONDS};
 use domicile_api::rights_workflow::Regime;
 use domicile_rights::gateway::api::MAX_BULK_REQUESTS;
 use domicile_table::requests::ImportedRequest;
 use domicile_table::results::{RowOutcome, SubmissionOutcomes};
 
 /// Maximum size of a batch. The gateway accepts bodies of up to 4 MiB.
-const BULK_BYTES: usize = 3 << 20;
+const MAX_BATCH_BYTES: usize = 3 << 20;
 /// How long a batch is retried while the gateway is unreachable or overloaded.
-const PATIENCE: Duration = Duration::from_secs(120);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Delay before a retry if the response has no `Retry-After` header.
-const PAUSE: Duration = Duration::from_secs(1);
+const DEFAULT_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Age at which the gateway session is reopened, before its token expires.
-const RENEWED: Duration = Duration::from_secs(TOKEN_SECONDS.unsigned_abs() / 2);
+const SESSION_REFRESH_AGE: Duration = Duration::from_secs(TOKEN_TTL_SECONDS.unsigned_abs() / 2);
 
 /// The reason in the results of a submitted row that another user must approve.
 pub const AWAITING_APPROVAL: &str = "awaiting approval";
 
 /// The gateway's response to a batch.
 #[derive(Debug)]
-pub struct Answer {
+pub struct GatewayResponse {
     /// HTTP status code.
     pub status: u16,
     /// The `Retry-After` header, in seconds.
@@ -41,7 +41,7 @@ pub struct Answer {
 
 /// Settings that apply to all requests of an import.
 #[derive(Clone, Copy, Debug)]
-pub struct Terms<'t> {
+pub struct SubmitOptions<'t> {
     /// The channel through which the requests were received.
     pub channel: &'t str,
     /// The workflow's privacy laws.
@@ -50,7 +50,7 @@ pub struct Terms<'t> {
 
 /// The result of submitting a spreadsheet.
 #[derive(Debug, Default)]
-pub struct Filed {
+pub struct SubmissionReport {
     /// The gateway's response to each request that was sent.
     pub outcomes: SubmissionOutcomes,
     /// The error that ended the import before all requests were sent.
@@ -58,103 +58,103 @@ pub struct Filed {
 }
 
 /// Submits `requests` in batches through `send`, and stops at the first batch that fails.
-pub async fn file(
+pub async fn submit_all(
     requests: &[(u32, &ImportedRequest)],
-    terms: &Terms<'_>,
-    send: impl AsyncFn(&Value) -> anyhow::Result<Answer>,
+    options: &SubmitOptions<'_>,
+    send: impl AsyncFn(&Value) -> anyhow::Result<GatewayResponse>,
     stop: &CancellationToken,
-) -> Filed {
-    let mut filed = Filed::default();
-    let mut left = requests;
-    while !left.is_empty() {
-        let (body, count) = bulk(left, terms);
-        let (now, later) = left.split_at(count);
-        match patiently(&body, &send, stop).await {
+) -> SubmissionReport {
+    let mut report = SubmissionReport::default();
+    let mut remaining = requests;
+    while !remaining.is_empty() {
+        let (body, count) = build_batch(remaining, options);
+        let (batch, rest) = remaining.split_at(count);
+        match send_with_retry(&body, &send, stop).await {
             Ok(results) if results.len() == count => {
-                let of_rows = now.iter().zip(&results);
-                filed.outcomes.extend(
-                    of_rows.map(|((row, request), result)| ((*row, request.kind), outcome(result))),
+                let row_results = batch.iter().zip(&results);
+                report.outcomes.extend(
+                    row_results.map(|((row, request), result)| ((*row, request.kind), parse_outcome(result))),
                 );
             }
             Ok(_) => {
-                filed.stopped = Some(
+                report.stopped = Some(
                     "failed to parse the gateway's response; use the kubectl-domicile version that matches the gateway"
                         .to_owned(),
                 );
                 break;
             }
-            Err(why) => {
-                filed.stopped = Some(format!("{why:#}"));
+            Err(error) => {
+                report.stopped = Some(format!("{error:#}"));
                 break;
             }
         }
-        left = later;
+        remaining = rest;
     }
-    filed
+    report
 }
 
 /// Builds the body for as many of the remaining requests as fit in a batch, and returns it with
 /// their number.
-fn bulk(left: &[(u32, &ImportedRequest)], terms: &Terms<'_>) -> (Value, usize) {
+fn build_batch(remaining: &[(u32, &ImportedRequest)], options: &SubmitOptions<'_>) -> (Value, usize) {
     let now = jiff::Timestamp::now();
-    let (mut all, mut bytes) = (Vec::new(), 0);
-    for (_, request) in left.iter().take(MAX_BULK_REQUESTS) {
+    let (mut items, mut bytes) = (Vec::new(), 0);
+    for (_, request) in remaining.iter().take(MAX_BULK_REQUESTS) {
         let item = json!({
-            "request": request.to_gateway_body(terms.channel, terms.laws, now),
+            "request": request.to_gateway_body(options.channel, options.laws, now),
             "idempotencyKey": request.idempotency_key(),
         });
         bytes += item.to_string().len() + 1;
-        if bytes > BULK_BYTES && !all.is_empty() {
+        if bytes > MAX_BATCH_BYTES && !items.is_empty() {
             break;
         }
-        all.push(item);
+        items.push(item);
     }
-    let count = all.len();
-    (json!({ "requests": all }), count)
+    let count = items.len();
+    (json!({ "requests": items }), count)
 }
 
 /// Sends a batch and retries transient failures for up to [`RETRY_TIMEOUT`]. The idempotency keys
 /// make retries safe.
-async fn patiently(
+async fn send_with_retry(
     body: &Value,
-    send: &impl AsyncFn(&Value) -> anyhow::Result<Answer>,
+    send: &impl AsyncFn(&Value) -> anyhow::Result<GatewayResponse>,
     stop: &CancellationToken,
 ) -> anyhow::Result<Vec<Value>> {
-    let until = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         anyhow::ensure!(!stop.is_cancelled(), "the import was interrupted");
-        let (why, pause) = match send(body).await {
-            Ok(answer) if answer.status == 200 => {
-                let results = answer.body["results"].as_array().cloned();
+        let (error, delay) = match send(body).await {
+            Ok(response) if response.status == 200 => {
+                let results = response.body["results"].as_array().cloned();
                 return results.context(
                     "failed to parse the gateway's response; use the kubectl-domicile version that matches the gateway",
                 );
             }
-            Ok(answer) => {
-                let detail = answer.body["detail"].as_str().unwrap_or("no reason given");
-                let why = anyhow::anyhow!(
+            Ok(response) => {
+                let detail = response.body["detail"].as_str().unwrap_or("no reason given");
+                let error = anyhow::anyhow!(
                     "the gateway rejected the request ({}): {detail}",
-                    answer.status
+                    response.status
                 );
-                if answer.retry_after.is_none() && answer.status != 408 {
-                    return Err(why);
+                if response.retry_after.is_none() && response.status != 408 {
+                    return Err(error);
                 }
-                (why, answer.retry_after.map_or(PAUSE, Duration::from_secs))
+                (error, response.retry_after.map_or(DEFAULT_RETRY_DELAY, Duration::from_secs))
             }
-            Err(why) => (why, PAUSE),
+            Err(error) => (error, DEFAULT_RETRY_DELAY),
         };
-        if Instant::now() + pause > until {
-            return Err(why);
+        if Instant::now() + delay > deadline {
+            return Err(error);
         }
         tokio::select! {
-            () = sleep(pause) => {}
+            () = sleep(delay) => {}
             () = stop.cancelled() => {}
         }
     }
 }
 
 /// Converts the gateway's result for one request into the row's entry in the results file.
-fn outcome(result: &Value) -> RowOutcome {
+fn parse_outcome(result: &Value) -> RowOutcome {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let reference = text(&result["id"]);
     match result["status"].as_u64() {
@@ -186,37 +186,37 @@ fn outcome(result: &Value) -> RowOutcome {
 }
 
 /// A gateway session that is reopened after a failure and before its token expires.
-pub struct RenewedSession<O> {
+pub struct ReconnectingSession<O> {
     open: O,
-    present: Mutex<Option<(GatewaySession, Instant)>>,
+    cached: Mutex<Option<(GatewaySession, Instant)>>,
 }
 
-impl<O: AsyncFn() -> anyhow::Result<GatewaySession>> RenewedSession<O> {
+impl<O: AsyncFn() -> anyhow::Result<GatewaySession>> ReconnectingSession<O> {
     /// Creates a session that calls `open` when it needs a connection.
     pub fn new(open: O) -> Self {
         Self {
             open,
-            present: Mutex::default(),
+            cached: Mutex::default(),
         }
     }
 
     /// Posts one batch. Fails only if the session cannot be opened or the gateway does not respond.
-    pub async fn send(&self, body: &Value) -> anyhow::Result<Answer> {
-        let mut present = self.present.lock().await;
-        let session = match present.take() {
-            Some((session, opened)) if opened.elapsed() < RENEWED => (session, opened),
+    pub async fn send(&self, body: &Value) -> anyhow::Result<GatewayResponse> {
+        let mut cached = self.cached.lock().await;
+        let session = match cached.take() {
+            Some((session, opened)) if opened.elapsed() < SESSION_REFRESH_AGE => (session, opened),
             _ => ((self.open)().await?, Instant::now()),
         };
-        let answer = session.0.post("/v1/requests/bulk", body).await?;
+        let response = session.0.post("/v1/requests/bulk", body).await?;
         // Cache the session only after a success, because a failure may mean that its pod has
         // terminated.
-        *present = Some(session);
-        let after = answer.headers().get("retry-after");
-        let retry_after = after.and_then(|after| after.to_str().ok()?.parse().ok());
-        Ok(Answer {
-            status: answer.status().as_u16(),
+        *cached = Some(session);
+        let header = response.headers().get("retry-after");
+        let retry_after = header.and_then(|header| header.to_str().ok()?.parse().ok());
+        Ok(GatewayResponse {
+            status: response.status().as_u16(),
             retry_after,
-            body: answer.json().await.unwrap_or_default(),
+            body: response.json().await.unwrap_or_default(),
         })
     }
 }

@@ -4,47 +4,47 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use super::filing::Filed;
-use super::preview::Totals;
+use super::filing::SubmissionReport;
+use super::preview::SubmissionTotals;
 use domicile_table::ParsedSpreadsheet;
 use domicile_table::columns::{Column, ColumnRole};
 
 /// Returns the preview and, after a submission, its totals and the path of the results file.
 pub(super) fn document(
     file: &str,
-    understood: &ParsedSpreadsheet,
-    submission: Option<(&Filed, &Path)>,
+    parsed: &ParsedSpreadsheet,
+    submission: Option<(&SubmissionReport, &Path)>,
 ) -> Value {
-    let summary = understood.summary();
-    let columns: Vec<Value> = understood.columns.iter().filter_map(column).collect();
-    let invalid = summary.invalid.iter().map(|refused| {
-        json!({ "rows": refused.rows, "column": refused.column.map(Column::title), "message": refused.reason })
+    let summary = parsed.summary();
+    let columns: Vec<Value> = parsed.columns.iter().filter_map(column_json).collect();
+    let invalid = summary.invalid.iter().map(|group| {
+        json!({ "rows": group.rows, "column": group.column.map(Column::title), "message": group.reason })
     });
     let invalid: Vec<Value> = invalid.collect();
-    let ambiguities = understood.ambiguities.iter().map(|doubt| {
-        let options = doubt.choices.iter().take(8);
+    let ambiguities = parsed.ambiguities.iter().map(|ambiguity| {
+        let options = ambiguity.choices.iter().take(8);
         let options: Vec<Value> = options
             .map(|c| json!({ "flag": format!("--{}", c.setting), "value": c.value }))
             .collect();
-        json!({ "message": doubt.message, "options": options })
+        json!({ "message": ambiguity.message, "options": options })
     });
     let ambiguities: Vec<Value> = ambiguities.collect();
-    let result = submission.map(|(filed, results)| {
-        let totals = Totals::of(understood, filed);
+    let result = submission.map(|(report, results_path)| {
+        let totals = SubmissionTotals::new(parsed, report);
         json!({
             "submitted": totals.submitted,
             "awaitingApproval": totals.awaiting_approval,
             "alreadySubmitted": totals.already_submitted,
             "notSubmitted": totals.not_submitted,
-            "resultsFile": results.to_string_lossy(),
-            "error": filed.stopped,
+            "resultsFile": results_path.to_string_lossy(),
+            "error": report.stopped,
         })
     });
     json!({
         "file": file,
-        "readAs": understood.format_details,
-        "headerRow": understood.header,
-        "rows": understood.row_count(),
+        "readAs": parsed.format_details,
+        "headerRow": parsed.header,
+        "rows": parsed.row_count(),
         "columns": columns,
         "receivedFrom": summary.date_range.as_ref().map(|(first, _)| first),
         "receivedTo": summary.date_range.as_ref().map(|(_, last)| last),
@@ -57,7 +57,7 @@ pub(super) fn document(
     })
 }
 
-fn column(column: &Column) -> Option<Value> {
+fn column_json(column: &Column) -> Option<Value> {
     let (field, identifier) = match &column.role {
         ColumnRole::Identifier(name) => ("identifier", Some(name)),
         ColumnRole::RequestType => ("kind", None),

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use super::filing::Filed;
-use crate::cli::requests::page::Page;
+use super::filing::SubmissionReport;
+use crate::cli::requests::page::TerminalText;
 use domicile_table::ParsedSpreadsheet;
 use domicile_table::columns::ColumnRole;
 use domicile_table::rows::RowDisposition;
@@ -11,46 +11,46 @@ use domicile_table::settings::Ambiguity;
 use domicile_table::summary::ImportSummary;
 
 /// Maximum number of distinct errors in the preview. The results file lists all of them.
-const REASONS: usize = 20;
+const MAX_ERROR_GROUPS: usize = 20;
 
 /// Formats an ambiguity with the flags that resolve it.
-pub fn doubt(doubt: &Ambiguity) -> String {
-    let quoted = |value: &str| {
-        let plain = |b: u8| b.is_ascii_alphanumeric() || b"-_=.:".contains(&b);
-        if value.bytes().all(plain) {
+pub fn format_ambiguity(ambiguity: &Ambiguity) -> String {
+    let shell_quote = |value: &str| {
+        let is_safe = |b: u8| b.is_ascii_alphanumeric() || b"-_=.:".contains(&b);
+        if value.bytes().all(is_safe) {
             value.to_owned()
         } else {
             // Sheet names and cell values can contain any character, so quote them for the shell.
             format!("'{}'", value.replace('\'', "'\\''"))
         }
     };
-    let choices = doubt.choices.iter().take(8);
+    let choices = ambiguity.choices.iter().take(8);
     let choices: Vec<String> = choices
-        .map(|c| format!("--{} {}", c.setting, quoted(&c.value)))
+        .map(|c| format!("--{} {}", c.setting, shell_quote(&c.value)))
         .collect();
     match choices.as_slice() {
-        [] => doubt.message.clone(),
-        [one] => format!("{}\n    add {one}", doubt.message),
-        several => format!("{}\n    add one of: {}", doubt.message, several.join(", ")),
+        [] => ambiguity.message.clone(),
+        [only] => format!("{}\n    add {only}", ambiguity.message),
+        several => format!("{}\n    add one of: {}", ambiguity.message, several.join(", ")),
     }
 }
 
 /// Renders the preview: the column mapping, row counts, samples and ambiguities.
-pub fn render(file: &str, understood: &ParsedSpreadsheet, with_samples: bool) -> String {
-    let summary = understood.summary();
-    let mut page = Page::default();
-    page.line(format!("{file}: {}", understood.format_details.join(", ")));
-    let rows = match understood.row_count() {
+pub fn render(file: &str, parsed: &ParsedSpreadsheet, with_samples: bool) -> String {
+    let summary = parsed.summary();
+    let mut out = TerminalText::default();
+    out.push_line(format!("{file}: {}", parsed.format_details.join(", ")));
+    let rows = match parsed.row_count() {
         1 => "1 row".to_owned(),
-        many => format!("{many} rows"),
+        count => format!("{count} rows"),
     };
-    page.line(match understood.header {
+    out.push_line(match parsed.header {
         Some(row) => format!("  {rows} below the header in row {row}"),
         None => format!("  {rows} without a header"),
     });
-    page.line("");
-    for column in &understood.columns {
-        let says = match &column.role {
+    out.push_line("");
+    for column in &parsed.columns {
+        let field = match &column.role {
             ColumnRole::Identifier(name) => name.clone(),
             ColumnRole::RequestType => "request type".to_owned(),
             ColumnRole::Law => "privacy law".to_owned(),
@@ -63,15 +63,15 @@ pub fn render(file: &str, understood: &ParsedSpreadsheet, with_samples: bool) ->
             ColumnRole::Unused if column.name.is_none() => continue,
             ColumnRole::Unused => "not used".to_owned(),
         };
-        page.line(format!("  {:<32} {says}", column.title()));
+        out.push_line(format!("  {:<32} {field}", column.title()));
     }
-    page.line("");
+    out.push_line("");
     let kinds: Vec<String> = summary
         .requests_by_type
         .iter()
         .map(|(kind, n)| format!("{n} {kind}"))
         .collect();
-    page.line(format!(
+    out.push_line(format!(
         "  to submit       {}",
         if kinds.is_empty() {
             "nothing".to_owned()
@@ -80,68 +80,68 @@ pub fn render(file: &str, understood: &ParsedSpreadsheet, with_samples: bool) ->
         }
     ));
     if summary.duplicates > 0 {
-        page.line(format!(
+        out.push_line(format!(
             "  duplicates      {} (each request is submitted once)",
             summary.duplicates
         ));
     }
     if summary.skipped > 0 {
-        page.line(format!(
+        out.push_line(format!(
             "  skipped         {} (headings, repeated headers and rows that you excluded)",
             summary.skipped
         ));
     }
-    refused(&mut page, &summary);
-    let samples = understood.samples();
+    write_invalid_rows(&mut out, &summary);
+    let samples = parsed.samples();
     if with_samples && !samples.is_empty() {
-        page.line("");
-        page.line("  Sample values, as they will be submitted:");
+        out.push_line("");
+        out.push_line("  Sample values, as they will be submitted:");
         for sample in samples {
-            page.line(format!("    row {}: {}", sample.row, sample.text));
+            out.push_line(format!("    row {}: {}", sample.row, sample.text));
         }
     }
-    if !understood.ambiguities.is_empty() {
-        page.line("");
-        page.line("  Ambiguities to resolve:");
+    if !parsed.ambiguities.is_empty() {
+        out.push_line("");
+        out.push_line("  Ambiguities to resolve:");
     }
-    for one in &understood.ambiguities {
-        for line in format!("- {}", doubt(one)).lines() {
-            page.line(format!("  {line}"));
+    for ambiguity in &parsed.ambiguities {
+        for line in format!("- {}", format_ambiguity(ambiguity)).lines() {
+            out.push_line(format!("  {line}"));
         }
     }
-    page.text()
+    out.into_string()
 }
 
 /// Lists the invalid rows, grouped by error.
-fn refused(page: &mut Page, summary: &ImportSummary<'_>) {
-    let all = summary.invalid_count();
-    if all == 0 {
+fn write_invalid_rows(out: &mut TerminalText, summary: &ImportSummary<'_>) {
+    let total = summary.invalid_count();
+    if total == 0 {
         return;
     }
-    page.line(format!("  invalid         {all}"));
-    for refused in summary.invalid.iter().take(REASONS) {
-        let rows = &refused.rows;
-        let some: Vec<String> = rows.iter().take(5).map(u32::to_string).collect();
+    out.push_line(format!("  invalid         {total}"));
+    for group in summary.invalid.iter().take(MAX_ERROR_GROUPS) {
+        let rows = &group.rows;
+        let first_rows: Vec<String> = rows.iter().take(5).map(u32::to_string).collect();
         let more = match rows.len().saturating_sub(5) {
             0 => String::new(),
             more => format!(" and {more} more"),
         };
-        let place = refused.column;
-        let place = place.map_or_else(String::new, |c| format!(", column {}", c.title()));
-        let word = if rows.len() == 1 { "row" } else { "rows" };
-        page.line(format!(
-            "    {word} {}{more}{place}: {}",
-            some.join(", "),
-            refused.reason
+        let column = group.column;
+        let column = column.map_or_else(String::new, |c| format!(", column {}", c.title()));
+        let noun = if rows.len() == 1 { "row" } else { "rows" };
+        out.push_line(format!(
+            "    {noun} {}{more}{column}: {}",
+            first_rows.join(", "),
+            group.reason
         ));
     }
-    if summary.invalid.len() > REASONS {
-        page.line("    … and more; the results file lists all of them");
+    if summary.invalid.len() > MAX_ERROR_GROUPS {
+        out.push_line("    … and more; the results file lists all of them");
     }
 }
 
 /// The number of requests by result, after a submission.
-pub struct Totals {
+pub struct SubmissionTotals {
     pub submitted: usize,
     /// Included in `submitted`.
     pub awaiting_approval: usize,
@@ -149,21 +149,21 @@ pub struct Totals {
     pub not_submitted: usize,
 }
 
-impl Totals {
-    pub fn of(understood: &ParsedSpreadsheet, filed: &Filed) -> Self {
+impl SubmissionTotals {
+    pub fn new(parsed: &ParsedSpreadsheet, report: &SubmissionReport) -> Self {
         let count = |result: &str| {
-            filed
+            report
                 .outcomes
                 .values()
                 .filter(|o| o.result == result)
                 .count()
         };
         let (submitted, already_submitted) = (count("filed"), count("filed before"));
-        let meant = understood
+        let candidates = parsed
             .rows
             .iter()
-            .filter(|(_, fate)| matches!(fate, RowDisposition::Submit(_) | RowDisposition::Invalid(..)));
-        let awaiting = filed
+            .filter(|(_, disposition)| matches!(disposition, RowDisposition::Submit(_) | RowDisposition::Invalid(..)));
+        let awaiting = report
             .outcomes
             .values()
             .filter(|o| o.reason == super::filing::AWAITING_APPROVAL);
@@ -171,14 +171,14 @@ impl Totals {
             submitted,
             awaiting_approval: awaiting.count(),
             already_submitted,
-            not_submitted: meant.count() - submitted - already_submitted,
+            not_submitted: candidates.count() - submitted - already_submitted,
         }
     }
 }
 
 /// Returns the summary of a submission, and whether all rows were submitted.
-pub fn ended(understood: &ParsedSpreadsheet, filed: &Filed, place: &Path) -> (String, bool) {
-    let totals = Totals::of(understood, filed);
+pub fn render_summary(parsed: &ParsedSpreadsheet, report: &SubmissionReport, results_path: &Path) -> (String, bool) {
+    let totals = SubmissionTotals::new(parsed, report);
     let mut text = format!("\n{} submitted", totals.submitted);
     if totals.awaiting_approval > 0 {
         text += &format!(
@@ -192,6 +192,6 @@ pub fn ended(understood: &ParsedSpreadsheet, filed: &Filed, place: &Path) -> (St
     if totals.not_submitted > 0 {
         text += &format!(", {} not submitted", totals.not_submitted);
     }
-    text += &format!(". See {} for the result of each row\n", place.display());
+    text += &format!(". See {} for the result of each row\n", results_path.display());
     (text, totals.not_submitted == 0)
 }

@@ -6,21 +6,21 @@ use clap::Parser as _;
 use domicile_table::ParsedSpreadsheet;
 use serde_json::{Value, json};
 
-use super::filing::{Answer, Terms};
+use super::filing::{GatewayResponse, SubmitOptions};
 use super::*;
 
 #[derive(clap::Parser)]
-struct Line {
+struct TestCli {
     #[command(flatten)]
-    args: FileArgs,
+    args: ImportArgs,
 }
 
-fn args(more: &[&str]) -> Result<FileArgs, clap::Error> {
-    let line = ["file", "--workflow", "consumers"].iter().chain(more);
-    Line::try_parse_from(line).map(|line| line.args)
+fn parse_args(flags: &[&str]) -> Result<ImportArgs, clap::Error> {
+    let argv = ["file", "--workflow", "consumers"].iter().chain(flags);
+    TestCli::try_parse_from(argv).map(|argv| argv.args)
 }
 
-fn facts() -> WorkflowContext {
+fn sample_context() -> WorkflowContext {
     WorkflowContext {
         identifiers: vec!["customerId".to_owned(), "email".to_owned()],
         regimes: Vec::new(),
@@ -30,15 +30,15 @@ fn facts() -> WorkflowContext {
     }
 }
 
-fn understood(text: &str, more: &[&str]) -> ParsedSpreadsheet {
-    let settings = args(more).unwrap().settings();
-    parse_spreadsheet(text.as_bytes(), &settings, &facts()).unwrap_or_else(|e| panic!("{e}"))
+fn parse_csv(text: &str, flags: &[&str]) -> ParsedSpreadsheet {
+    let settings = parse_args(flags).unwrap().settings();
+    parse_spreadsheet(text.as_bytes(), &settings, &sample_context()).unwrap_or_else(|e| panic!("{e}"))
 }
 
 #[test]
-fn a_preview_says_what_is_in_doubt_and_nothing_of_a_person() {
+fn preview_lists_ambiguities_without_personal_data() {
     let text = "Kundennr;E-Mail;Notiz;Anfrage;Eingang\n4711;ada@example.com;Erbin;Löschung;03/04/2026\n4712;bob;;Auskunft;03/04/2026\n";
-    let shown = preview::render("people.csv", &understood(text, &[]), true);
+    let output = preview::render("people.csv", &parse_csv(text, &[]), true);
     let expected = "\
 people.csv: UTF-8, separated by \";\"
   2 rows below the header in row 1
@@ -58,27 +58,27 @@ people.csv: UTF-8, separated by \";\"
   - the dates in column E are ambiguous, for example in row 2. Does the day or the month come first?
       add one of: --dates day-first, --dates month-first
 ";
-    assert_eq!(shown, expected);
-    let settled = preview::render(
+    assert_eq!(output, expected);
+    let resolved = preview::render(
         "people.csv",
-        &understood(text, &["--received", "2026-12-01", "--column", "E="]),
+        &parse_csv(text, &["--received", "2026-12-01", "--column", "E="]),
         false,
     );
     assert!(
-        settled.contains("to submit       1 deletion\n"),
-        "{settled}"
+        resolved.contains("to submit       1 deletion\n"),
+        "{resolved}"
     );
-    assert!(!settled.contains("Ambiguities"), "{settled}");
+    assert!(!resolved.contains("Ambiguities"), "{resolved}");
     assert!(
-        !settled.contains("4711") && !settled.contains("ada@"),
-        "{settled}"
+        !resolved.contains("4711") && !resolved.contains("ada@"),
+        "{resolved}"
     );
 }
 
 #[test]
-fn the_preview_shows_submitted_values_and_the_options_that_select_rows() {
+fn preview_shows_sample_values_and_row_selection_flags() {
     let text = "Customer ID,Request,Received,Status\n815,SAR,2026-12-14,In progress\n816,SAR,2026-12-14,Rejected\n";
-    let render = |options: &[&str]| preview::render("people.csv", &understood(text, options), true);
+    let render = |options: &[&str]| preview::render("people.csv", &parse_csv(text, options), true);
     let undecided = render(&[]);
     for options in [
         "--rows 'D:In progress=leave-out', --rows 'D:In progress=file'",
@@ -96,10 +96,10 @@ fn the_preview_shows_submitted_values_and_the_options_that_select_rows() {
 }
 
 #[test]
-fn an_oversized_file_is_reported_with_its_size() {
+fn oversized_file_is_reported_with_its_size() {
     let file = tempfile::NamedTempFile::new().unwrap();
     file.as_file().set_len(69 << 20).unwrap();
-    let error = read(file.path()).unwrap_err().to_string();
+    let error = read_spreadsheet(file.path()).unwrap_err().to_string();
     assert!(
         error.contains("(69 MiB) exceeds the limit of 64 MiB"),
         "{error}"
@@ -107,8 +107,8 @@ fn an_oversized_file_is_reported_with_its_size() {
 }
 
 #[test]
-fn options_say_what_a_person_has_decided() {
-    let all = [
+fn parses_flags_into_settings() {
+    let flags = [
         "--kind",
         "Suppression=deletion",
         "--kind",
@@ -118,7 +118,7 @@ fn options_say_what_a_person_has_decided() {
         "--column",
         "a=b=email",
     ];
-    let settings = args(&all).unwrap().settings();
+    let settings = parse_args(&flags).unwrap().settings();
     assert_eq!(settings.kind, Some(PrivacyRequestKind::Access));
     assert_eq!(settings.kind_labels, [("Suppression".to_owned(), PrivacyRequestKind::Deletion)]);
     assert_eq!(
@@ -126,63 +126,63 @@ fn options_say_what_a_person_has_decided() {
         [("customerId".to_owned(), DigitCount::Exactly(8))]
     );
     assert_eq!(settings.columns, [("a=b".to_owned(), "email".to_owned())]);
-    for wrong in [
+    for invalid in [
         ["--kind", "erase"],
         ["--digits", "customerId=0"],
         ["--column", "email"],
         ["--dates", "iso"],
     ] {
-        assert!(args(&wrong).is_err(), "{wrong:?}");
+        assert!(parse_args(&invalid).is_err(), "{invalid:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_gateway_that_is_away_for_a_while_is_asked_again() {
-    let table = understood(
+async fn retries_unavailable_gateway_with_same_idempotency_key() {
+    let spreadsheet = parse_csv(
         "customerId\n1\n2\n1\n",
         &["--kind", "deletion", "--received", "2026-12-01"],
     );
-    let requests = table.requests();
-    let terms = Terms {
+    let requests = spreadsheet.requests();
+    let options = SubmitOptions {
         channel: "operator",
         laws: &[],
     };
-    let asked = RefCell::new(Vec::<Value>::new());
-    let answers = async |body: &Value| {
-        asked
+    let sent_keys = RefCell::new(Vec::<Value>::new());
+    let mock_gateway = async |body: &Value| {
+        sent_keys
             .borrow_mut()
             .push(body["requests"][0]["idempotencyKey"].clone());
-        let of = |status, retry_after, body| Answer {
+        let response = |status, retry_after, body| GatewayResponse {
             status,
             retry_after,
             body,
         };
-        Ok(match asked.borrow().len() {
+        Ok(match sent_keys.borrow().len() {
             1 => anyhow::bail!("the gateway doesn't answer"),
-            2 => of(503, Some(7), json!({"detail": "the ledger is away"})),
-            _ => of(
+            2 => response(503, Some(7), json!({"detail": "the ledger is away"})),
+            _ => response(
                 200,
                 None,
                 json!({"results": [{"status": 201, "id": "id-1"}, {"status": 422, "problem": {"detail": "why"}}]}),
             ),
         })
     };
-    let filed = filing::file(&requests, &terms, answers, &CancellationToken::new()).await;
-    assert_eq!(filed.stopped, None);
-    let outcomes = results::outcomes_by_row(&table, &filed.outcomes, "not sent");
-    let said: Vec<[&str; 3]> = outcomes
+    let report = filing::submit_all(&requests, &options, mock_gateway, &CancellationToken::new()).await;
+    assert_eq!(report.stopped, None);
+    let outcomes = results::outcomes_by_row(&spreadsheet, &report.outcomes, "not sent");
+    let rows: Vec<[&str; 3]> = outcomes
         .values()
         .map(|o| [o.reference.as_str(), &o.result, &o.reason])
         .collect();
     assert_eq!(
-        said,
+        rows,
         [
             ["id-1", "filed", ""],
             ["", "not filed", "why"],
             ["id-1", "same as row 2", ""]
         ]
     );
-    let keys = asked.into_inner();
+    let keys = sent_keys.into_inner();
     assert!(
         keys.len() == 3 && keys.iter().all(|key| *key == keys[0]),
         "{keys:?}"
@@ -190,16 +190,16 @@ async fn a_gateway_that_is_away_for_a_while_is_asked_again() {
     assert_eq!(
         json::document(
             "people.csv",
-            &table,
-            Some((&filed, Path::new("results.csv")))
+            &spreadsheet,
+            Some((&report, Path::new("results.csv")))
         )["result"],
         json!({
             "submitted": 1, "awaitingApproval": 0, "alreadySubmitted": 0, "notSubmitted": 1, "resultsFile": "results.csv", "error": null,
         })
     );
-    let (text, all) = preview::ended(&table, &filed, Path::new("results.csv"));
+    let (text, all_submitted) = preview::render_summary(&spreadsheet, &report, Path::new("results.csv"));
     assert_eq!(
-        (text.trim(), all),
+        (text.trim(), all_submitted),
         (
             "1 submitted, 1 not submitted. See results.csv for the result of each row",
             false
@@ -208,53 +208,53 @@ async fn a_gateway_that_is_away_for_a_while_is_asked_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refusal_ends_a_run_and_says_which_rows_are_left() {
-    let table = understood(
+async fn rejection_stops_import_and_marks_unsent_rows() {
+    let spreadsheet = parse_csv(
         "customerId\n1\n",
         &["--kind", "deletion", "--received", "2026-12-01"],
     );
-    let requests = table.requests();
-    let terms = Terms {
+    let requests = spreadsheet.requests();
+    let options = SubmitOptions {
         channel: "operator",
         laws: &[],
     };
-    let refuse = async |_: &Value| {
-        Ok::<_, anyhow::Error>(Answer {
+    let reject = async |_: &Value| {
+        Ok::<_, anyhow::Error>(GatewayResponse {
             status: 403,
             retry_after: None,
             body: json!({"detail": "no right"}),
         })
     };
-    let filed = filing::file(&requests, &terms, refuse, &CancellationToken::new()).await;
+    let report = filing::submit_all(&requests, &options, reject, &CancellationToken::new()).await;
     assert_eq!(
-        filed.stopped.as_deref(),
+        report.stopped.as_deref(),
         Some("the gateway rejected the request (403): no right")
     );
-    let outcomes = results::outcomes_by_row(&table, &filed.outcomes, "not sent");
+    let outcomes = results::outcomes_by_row(&spreadsheet, &report.outcomes, "not sent");
     assert_eq!(outcomes[&2].reason, "not sent");
 }
 
 #[test]
-fn results_never_go_over_another_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let table = folder.path().join("people.csv");
-    let place = results_file(&table, None).unwrap();
-    assert!(place.ends_with("people.csv.results.csv"));
-    write(&place, b"\xef\xbb\xbfa;reference;result;reason\n").unwrap();
-    assert_eq!(results_file(&table, None).unwrap(), place);
-    write(&place, b"a;b\n").unwrap();
-    assert!(results_file(&table, None).is_err());
+fn results_never_overwrite_unrelated_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let spreadsheet = dir.path().join("people.csv");
+    let results_path = resolve_results_path(&spreadsheet, None).unwrap();
+    assert!(results_path.ends_with("people.csv.results.csv"));
+    write_private_file(&results_path, b"\xef\xbb\xbfa;reference;result;reason\n").unwrap();
+    assert_eq!(resolve_results_path(&spreadsheet, None).unwrap(), results_path);
+    write_private_file(&results_path, b"a;b\n").unwrap();
+    assert!(resolve_results_path(&spreadsheet, None).is_err());
 }
 
 #[test]
-fn the_json_preview_has_counts_and_options_but_no_identifiers() {
+fn json_preview_has_counts_and_options_but_no_identifiers() {
     let text = "Kundennr;E-Mail;Anfrage;Eingang\n4711;ada@example.com;Löschung;03/04/2026\n4712;bob;Auskunft;03/04/2026\n";
-    let ambiguous = json::document("people.csv", &understood(text, &[]), None);
+    let ambiguous = json::document("people.csv", &parse_csv(text, &[]), None);
     assert_eq!(
         ambiguous["ambiguities"][0]["options"][0],
         json!({"flag": "--dates", "value": "day-first"})
     );
-    let resolved = understood(text, &["--received", "2026-12-01", "--column", "D="]);
+    let resolved = parse_csv(text, &["--received", "2026-12-01", "--column", "D="]);
     let resolved = json::document("people.csv", &resolved, None);
     assert_eq!(resolved["toSubmit"], json!({"deletion": 1}));
     assert_eq!(resolved["invalid"][0]["rows"], json!([3]));

@@ -8,78 +8,78 @@ use std::collections::BTreeSet;
 use domicile_api::PrivacyDataStore;
 use serde_json::{Value, json};
 
-const LEFT_OUT: &str = "(redacted)";
+const REDACTED: &str = "(redacted)";
 
 /// Prefixes of the PostgreSQL log fields that can quote a statement or a value.
-const QUOTES: [&str; 4] = ["STATEMENT:", "DETAIL:", "CONTEXT:", "QUERY:"];
+const SENSITIVE_LOG_PREFIXES: [&str; 4] = ["STATEMENT:", "DETAIL:", "CONTEXT:", "QUERY:"];
 
 /// Units of PostgreSQL parameters. The empty string matches a number without a unit.
-const UNITS: [&str; 12] = [
+const PARAMETER_UNITS: [&str; 12] = [
     "", "B", "kB", "MB", "GB", "TB", "us", "ms", "s", "min", "h", "d",
 ];
 
 /// Minimum length at which a value is redacted wherever it occurs. Shorter values, and numbers,
 /// would match unrelated text, so they are redacted only in quotes.
-const TELLING: usize = 6;
+const MIN_UNQUOTED_MATCH_LEN: usize = 6;
 
 /// Renders the spec and status as YAML, without labels, third-party annotations, text-valued
 /// parameters and external addresses.
-pub fn object(store: &PrivacyDataStore) -> anyhow::Result<String> {
+pub fn redacted_store_yaml(store: &PrivacyDataStore) -> anyhow::Result<String> {
     let meta = &store.metadata;
     let annotations = meta.annotations.iter().flatten();
-    let own: serde_json::Map<String, Value> = annotations
+    let domicile_annotations: serde_json::Map<String, Value> = annotations
         .filter(|(name, _)| name.starts_with("domicile.dev/"))
         .map(|(name, value)| (name.clone(), json!(value)))
         .collect();
     let mut spec = serde_json::to_value(&store.spec)?;
     if let Some(Value::Object(parameters)) = spec.pointer_mut("/postgres/parameters") {
         for (name, value) in parameters {
-            if value.as_str().is_none_or(|text| !is_plain(name, text)) {
-                *value = json!(LEFT_OUT);
+            if value.as_str().is_none_or(|text| !is_safe_parameter(name, text)) {
+                *value = json!(REDACTED);
             }
         }
     }
     let clusters = spec.get_mut("clusters").and_then(Value::as_array_mut);
     for cluster in clusters.into_iter().flatten() {
-        hide_network(cluster);
+        redact_network(cluster);
     }
-    let shown = json!({
+    let document = json!({
         "created": meta.creation_timestamp, "deleted": meta.deletion_timestamp, "generation": meta.generation,
-        "annotations": own, "spec": spec, "status": store.status,
+        "annotations": domicile_annotations, "spec": spec, "status": store.status,
     });
-    Ok(serde_yaml::to_string(&shown)?)
+    Ok(serde_yaml::to_string(&document)?)
 }
 
 /// Redacts a cluster's external address, Service annotations and source ranges, which can reveal
 /// host names, addresses and accounts.
-fn hide_network(cluster: &mut Value) {
+fn redact_network(cluster: &mut Value) {
     for field in [
         "/address",
         "/service/annotations",
         "/service/loadBalancerSourceRanges",
     ] {
         if let Some(value) = cluster.pointer_mut(field) {
-            *value = json!(LEFT_OUT);
+            *value = json!(REDACTED);
         }
     }
 }
 
 /// Returns whether a parameter value is safe to show: a number or a boolean. Parameters with a dot
 /// in their name belong to an extension or the application, and even their numbers can be secrets.
-fn is_plain(name: &str, value: &str) -> bool {
+fn is_safe_parameter(name: &str, value: &str) -> bool {
     let value = value.trim();
     let unit = value.trim_start_matches(|c: char| c.is_ascii_digit() || matches!(c, '.' | '-'));
-    let number = unit.len() < value.len() && UNITS.contains(&unit.trim_start());
-    let switch = ["on", "off", "true", "false", "yes", "no"];
-    !name.contains('.') && (number || switch.contains(&value.to_lowercase().as_str()))
+    let is_number = unit.len() < value.len() && PARAMETER_UNITS.contains(&unit.trim_start());
+    let booleans = ["on", "off", "true", "false", "yes", "no"];
+    !name.contains('.') && (is_number || booleans.contains(&value.to_lowercase().as_str()))
 }
 
 /// Returns the parameter values that must not appear anywhere in the report.
 #[must_use]
-pub fn hidden_values(store: &PrivacyDataStore) -> Vec<String> {
-    let all = store.spec.postgres.parameters.iter();
-    let hidden = all.filter(|(name, value)| !value.trim().is_empty() && !is_plain(name, value));
-    let mut values: Vec<String> = hidden.map(|(_, value)| value.clone()).collect();
+pub fn sensitive_values(store: &PrivacyDataStore) -> Vec<String> {
+    let parameters = store.spec.postgres.parameters.iter();
+    let sensitive = parameters.filter(|(name, value)| !value.trim().is_empty() && !is_safe_parameter(name, value));
+    let mut values: Vec<String> = sensitive.map(|(_, value)| value.clone()).collect();
     // Longest first, because one value can contain another.
     values.sort_by_key(|value| std::cmp::Reverse(value.len()));
     values
@@ -88,7 +88,7 @@ pub fn hidden_values(store: &PrivacyDataStore) -> Vec<String> {
 /// Redacts `values` in `text`. PostgreSQL quotes a value that it rejects, so it can appear in
 /// statuses and logs.
 #[must_use]
-pub fn without(text: &str, values: &[String]) -> String {
+pub fn redact_values(text: &str, values: &[String]) -> String {
     let mut text = text.to_owned();
     for value in values {
         // Match the raw value and its JSON and YAML escapes.
@@ -101,11 +101,11 @@ pub fn without(text: &str, values: &[String]) -> String {
             if form.is_empty() {
                 continue;
             }
-            if form.len() >= TELLING && form.contains(|c: char| !c.is_ascii_digit()) {
-                text = text.replace(form, LEFT_OUT);
+            if form.len() >= MIN_UNQUOTED_MATCH_LEN && form.contains(|c: char| !c.is_ascii_digit()) {
+                text = text.replace(form, REDACTED);
             }
-            text = text.replace(&format!("\"{form}\""), &format!("\"{LEFT_OUT}\""));
-            text = text.replace(&format!("\\\"{form}\\\""), &format!("\\\"{LEFT_OUT}\\\""));
+            text = text.replace(&format!("\"{form}\""), &format!("\"{REDACTED}\""));
+            text = text.replace(&format!("\\\"{form}\\\""), &format!("\\\"{REDACTED}\\\""));
         }
     }
     text
@@ -114,43 +114,43 @@ pub fn without(text: &str, values: &[String]) -> String {
 /// Returns the names of declared roles and databases, which can be names of people. The application
 /// database and its owner are exempt, because they are nearly always generic.
 #[must_use]
-pub fn hidden_names(store: &PrivacyDataStore) -> BTreeSet<&str> {
-    let (spec, own) = (&store.spec, &store.spec.database);
+pub fn sensitive_names(store: &PrivacyDataStore) -> BTreeSet<&str> {
+    let (spec, application) = (&store.spec, &store.spec.database);
     let databases = spec.databases.iter().map(|d| d.name.as_str());
     let roles = spec.roles.iter().map(|r| r.name.as_str());
-    let own = [own.name.as_str(), own.owner.as_str()];
-    let said = store.status.iter().flat_map(|s| &s.instances);
-    let left = said.flat_map(|i| &i.left_databases).map(String::as_str);
+    let application = [application.name.as_str(), application.owner.as_str()];
+    let instances = store.status.iter().flat_map(|s| &s.instances);
+    let orphaned = instances.flat_map(|i| &i.left_databases).map(String::as_str);
     databases
         .chain(roles)
-        .chain(left)
-        .filter(|name| !own.contains(name))
+        .chain(orphaned)
+        .filter(|name| !application.contains(name))
         .collect()
 }
 
 /// Redacts `names` where they occur as whole words, except as a YAML key. Also redacts them in the
 /// names of role Secrets, where `_` becomes `-`.
 #[must_use]
-pub fn without_names(text: &str, names: &BTreeSet<&str>) -> String {
+pub fn redact_names(text: &str, names: &BTreeSet<&str>) -> String {
     let mut text = text.to_owned();
     for name in names {
         let secret = format!("-role-{}", name.replace('_', "-"));
-        text = text.replace(&secret, &format!("-role-{LEFT_OUT}"));
+        text = text.replace(&secret, &format!("-role-{REDACTED}"));
     }
     let lines = text.split_inclusive('\n');
-    lines.map(|line| line_without(line, names)).collect()
+    lines.map(|line| redact_names_in_line(line, names)).collect()
 }
 
-fn line_without(line: &str, names: &BTreeSet<&str>) -> String {
-    let of_word = |c: char| c.is_alphanumeric() || c == '_';
+fn redact_names_in_line(line: &str, names: &BTreeSet<&str>) -> String {
+    let is_word_char = |c: char| c.is_alphanumeric() || c == '_';
     let (mut out, mut rest) = (String::new(), line);
-    while let Some(begin) = rest.find(of_word) {
-        let (before, from) = rest.split_at(begin);
-        let (word, after) = from.split_at(from.find(|c| !of_word(c)).unwrap_or(from.len()));
+    while let Some(start) = rest.find(is_word_char) {
+        let (before, from) = rest.split_at(start);
+        let (word, after) = from.split_at(from.find(|c| !is_word_char(c)).unwrap_or(from.len()));
         out.push_str(before);
-        let field = after.starts_with(':') && out.trim_start_matches([' ', '-']).is_empty();
-        out.push_str(if names.contains(word) && !field {
-            LEFT_OUT
+        let is_yaml_key = after.starts_with(':') && out.trim_start_matches([' ', '-']).is_empty();
+        out.push_str(if names.contains(word) && !is_yaml_key {
+            REDACTED
         } else {
             word
         });
@@ -161,10 +161,10 @@ fn line_without(line: &str, names: &BTreeSet<&str>) -> String {
 
 /// Returns the log lines that are safe to share, followed by the number of omitted lines.
 #[must_use]
-pub fn log(text: &str) -> String {
-    let (kept, others): (Vec<&str>, Vec<&str>) = text.lines().partition(|line| is_harmless(line));
-    let note = (!others.is_empty()).then(|| format!("(lines omitted: {})", others.len()));
-    let lines = kept.into_iter().chain(note.as_deref());
+pub fn redact_log(text: &str) -> String {
+    let (safe, omitted): (Vec<&str>, Vec<&str>) = text.lines().partition(|line| is_safe_log_line(line));
+    let note = (!omitted.is_empty()).then(|| format!("(lines omitted: {})", omitted.len()));
+    let lines = safe.into_iter().chain(note.as_deref());
     lines.collect::<Vec<_>>().join("\n")
 }
 
@@ -173,20 +173,20 @@ pub fn log(text: &str) -> String {
 ///
 /// Debug records can contain more data. Records about a role are excluded because they can name a
 /// role that is no longer declared, which [`redact_names`] would miss.
-fn is_harmless(line: &str) -> bool {
+fn is_safe_log_line(line: &str) -> bool {
     let Ok(Value::Object(fields)) = serde_json::from_str(line) else {
         return false;
     };
     let level = fields.get("level").and_then(Value::as_str);
-    let always = level.is_some_and(|level| ["INFO", "WARN", "ERROR"].contains(&level));
+    let is_info_or_above = level.is_some_and(|level| ["INFO", "WARN", "ERROR"].contains(&level));
     let message = fields.get("message").and_then(Value::as_str);
-    let of_role = fields.contains_key("role") || message.is_some_and(|m| m.starts_with("role "));
-    always && !of_role && !QUOTES.iter().any(|word| line.contains(word))
+    let names_role = fields.contains_key("role") || message.is_some_and(|m| m.starts_with("role "));
+    is_info_or_above && !names_role && !SENSITIVE_LOG_PREFIXES.iter().any(|prefix| line.contains(prefix))
 }
 
 /// Removes the comment lines (`# HELP`, `# TYPE`) from a metrics exposition.
 #[must_use]
-pub fn metrics(text: &str) -> String {
+pub fn strip_metric_comments(text: &str) -> String {
     let lines = text.lines().filter(|line| !line.starts_with('#'));
     lines.collect::<Vec<_>>().join("\n")
 }
@@ -215,36 +215,36 @@ mod tests {
     }
 
     #[test]
-    fn parameters_that_may_be_secrets_are_shown_nowhere() {
+    fn redacts_parameters_that_may_be_secrets() {
         let store = store();
-        let shown = object(&store).unwrap();
-        let shown = without(&shown, &hidden_values(&store));
-        for kept in [
+        let output = redacted_store_yaml(&store).unwrap();
+        let output = redact_values(&output, &sensitive_values(&store));
+        for visible in [
             "work_mem: 8MB",
             "jit: \"off\"",
             "random_page_cost: \"1.1\"",
             "domicile.dev/pause",
             "books-1",
         ] {
-            assert!(shown.contains(kept), "{kept} in\n{shown}");
+            assert!(output.contains(visible), "{visible} in\n{output}");
         }
-        for gone in ["Kanarkey", "4711", "jo\n", "contact"] {
-            assert!(!shown.contains(gone), "{gone} in\n{shown}");
+        for redacted in ["Kanarkey", "4711", "jo\n", "contact"] {
+            assert!(!output.contains(redacted), "{redacted} in\n{output}");
         }
     }
 
     #[test]
-    fn short_values_are_found_in_quotes_only() {
-        let hidden = hidden_values(&store());
+    fn redacts_short_values_only_in_quotes() {
+        let sensitive = sensitive_values(&store());
         let line = r#"{"message":"invalid value: \"4711\"","bytes":147110,"of":"job"} "jo" "Kanarkey \"é""#;
         assert_eq!(
-            without(line, &hidden),
+            redact_values(line, &sensitive),
             r#"{"message":"invalid value: \"(redacted)\"","bytes":147110,"of":"job"} "(redacted)" "(redacted)""#
         );
     }
 
     #[test]
-    fn names_of_roles_and_databases_are_shown_nowhere() {
+    fn redacts_role_and_database_names() {
         let mut store = store();
         store.spec.roles =
             serde_json::from_value(json!([{ "name": "jo_smith" }, { "name": "storage" }])).unwrap();
@@ -254,25 +254,25 @@ mod tests {
         .unwrap();
         let text = "  storage:\n    size: 1Gi\n- name: jo_smith\n  owner: 'storage'\nof app: books-role-jo-smith, \"smiths\", jo_smithson";
         assert_eq!(
-            without_names(text, &hidden_names(&store)),
+            redact_names(text, &sensitive_names(&store)),
             "  storage:\n    size: 1Gi\n- name: (redacted)\n  owner: '(redacted)'\n\
              of app: books-role-(redacted), \"(redacted)\", jo_smithson"
         );
         // A database that was removed from the spec is still listed in the status.
-        let left = json!({ "instances": [{ "name": "books-1", "leftDatabases": ["millers"] }] });
-        store.status = serde_json::from_value(left).unwrap();
-        assert!(hidden_names(&store).contains("millers"));
+        let status = json!({ "instances": [{ "name": "books-1", "leftDatabases": ["millers"] }] });
+        store.status = serde_json::from_value(status).unwrap();
+        assert!(sensitive_names(&store).contains("millers"));
     }
 
     #[test]
-    fn a_log_keeps_what_quotes_nothing() {
+    fn omits_log_lines_that_may_quote_data() {
         let line = |level: &str, message: &str| {
             json!({ "timestamp": "t", "level": level, "message": message, "target": "postgres" })
                 .to_string()
         };
-        let kept = line("WARN", "a client statement or connection failed");
+        let safe_line = line("WARN", "a client statement or connection failed");
         let text = [
-            kept.clone(),
+            safe_line.clone(),
             line("DEBUG", "Key (name)=(Kanarkey) already exists."),
             line("ERROR", "could not replay: CONTEXT:  Kanarkey"),
             "STATEMENT:  select 'Kanarkey'".to_owned(),
@@ -280,13 +280,13 @@ mod tests {
             json!({ "level": "INFO", "message": "creating a declared role", "role": "kanarkey" })
                 .to_string(),
         ];
-        assert_eq!(log(&text.join("\n")), format!("{kept}\n(lines omitted: 5)"));
+        assert_eq!(redact_log(&text.join("\n")), format!("{safe_line}\n(lines omitted: 5)"));
     }
 
     #[test]
-    fn metrics_are_numbers_alone() {
+    fn strips_comments_from_metrics() {
         assert_eq!(
-            metrics("# HELP a b\n# TYPE a gauge\na{b=\"c\"} 1\n# EOF\n"),
+            strip_metric_comments("# HELP a b\n# TYPE a gauge\na{b=\"c\"} 1\n# EOF\n"),
             "a{b=\"c\"} 1"
         );
     }

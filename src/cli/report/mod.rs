@@ -20,9 +20,9 @@ use anyhow::{Context as _, bail};
 use jiff::Timestamp;
 use kube::{Client, ResourceExt as _};
 
-use self::parts::Part;
+use self::parts::Section;
 use super::ClusterArgs;
-use super::status::get;
+use super::status::get_store;
 use domicile_api::PrivacyDataStore;
 
 /// What `report` is told.
@@ -45,17 +45,17 @@ pub async fn run(
     args: &ReportArgs,
     cluster: &ClusterArgs,
 ) -> anyhow::Result<String> {
-    let store = get(&client, namespace, name).await?;
+    let store = get_store(&client, namespace, name).await?;
     // Fail before the slow collection if the file already exists.
     if let Some(file) = args.output.as_ref().filter(|file| file.exists()) {
-        bail!("{}", no_place(file));
+        bail!("{}", create_failed_message(file));
     }
-    let parts = parts::read(&client, namespace, &store, cluster).await;
-    let report = render(&store, &parts, Timestamp::now());
+    let collected = parts::collect_all(&client, namespace, &store, cluster).await;
+    let report = render(&store, &collected, Timestamp::now());
     let Some(file) = &args.output else {
         return Ok(report);
     };
-    write(file, &report)?;
+    write_new_file(file, &report)?;
     Ok(format!(
         "Wrote the report for store {name} to {}. It omits personal data but includes node, image and namespace names; review it before \
          you share it\n",
@@ -63,22 +63,22 @@ pub async fn run(
     ))
 }
 
-fn no_place(file: &Path) -> String {
+fn create_failed_message(file: &Path) -> String {
     let file = file.display();
     format!("failed to create {file}; specify a writable path that does not exist yet")
 }
 
 /// Creates a file that only the current user can read. Fails if the file exists.
-fn write(file: &Path, text: &str) -> anyhow::Result<()> {
+fn write_new_file(file: &Path, text: &str) -> anyhow::Result<()> {
     let mut options = std::fs::OpenOptions::new();
-    let new = options.write(true).create_new(true).mode(0o600).open(file);
-    let mut new = new.with_context(|| no_place(file))?;
-    let written = new.write_all(text.as_bytes());
-    written.with_context(|| format!("failed to write {}", file.display()))
+    let output = options.write(true).create_new(true).mode(0o600).open(file);
+    let mut output = output.with_context(|| create_failed_message(file))?;
+    let result = output.write_all(text.as_bytes());
+    result.with_context(|| format!("failed to write {}", file.display()))
 }
 
 /// Renders the sections, errors first, and redacts the result.
-fn render(store: &PrivacyDataStore, parts: &[Part], now: Timestamp) -> String {
+fn render(store: &PrivacyDataStore, collected: &[Section], now: Timestamp) -> String {
     let mut out = String::new();
     let _ = writeln!(
         out,
@@ -91,18 +91,18 @@ fn render(store: &PrivacyDataStore, parts: &[Part], now: Timestamp) -> String {
         "Omitted: Secrets; table rows; SQL statements; names (of tables, clients, and the roles and databases in the spec);\n\
          parameters with text values; and log lines that could contain any of these.\n",
     );
-    for part in parts {
-        if let Err(why) = &part.content {
-            let _ = writeln!(out, "Failed to collect {}: {why}", part.title);
+    for section in collected {
+        if let Err(error) = &section.content {
+            let _ = writeln!(out, "Failed to collect {}: {error}", section.title);
         }
     }
-    for part in parts {
-        if let Ok(content) = &part.content {
-            let _ = writeln!(out, "\n=== {} ===\n{}", part.title, content.trim_end());
+    for section in collected {
+        if let Ok(content) = &section.content {
+            let _ = writeln!(out, "\n=== {} ===\n{}", section.title, content.trim_end());
         }
     }
-    let out = harmless::without(&out, &harmless::hidden_values(store));
-    harmless::without_names(&out, &harmless::hidden_names(store))
+    let out = harmless::redact_values(&out, &harmless::sensitive_values(store));
+    harmless::redact_names(&out, &harmless::sensitive_names(store))
 }
 
 #[cfg(test)]
@@ -111,29 +111,29 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_is_missing_is_said_first_and_no_password_is_left() {
+    fn lists_failed_sections_first_and_redacts_secrets() {
         let store = serde_json::from_value(json!({
             "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore", "metadata": { "name": "books", "namespace": "shelf" },
             "spec": { "residencyPolicyRef": { "name": "p" }, "storage": { "size": "1Gi" }, "placement": [],
                       "postgres": { "parameters": { "app.token": "Kanarkey" } } },
         }))
         .unwrap();
-        let part = |title: &str, content: Result<&str, &str>| Part {
+        let section = |title: &str, content: Result<&str, &str>| Section {
             title: title.to_owned(),
             content: content.map(str::to_owned).map_err(str::to_owned),
         };
-        let parts = [
-            part("logs of books-1", Ok("invalid value: \"Kanarkey\"\n\n")),
-            part("logs of books-2", Err("pod not found")),
+        let collected = [
+            section("logs of books-1", Ok("invalid value: \"Kanarkey\"\n\n")),
+            section("logs of books-2", Err("pod not found")),
         ];
-        let text = render(&store, &parts, "2026-12-24T12:00:00.5Z".parse().unwrap());
-        let (before, after) = text.split_once("\n\n").unwrap();
+        let text = render(&store, &collected, "2026-12-24T12:00:00.5Z".parse().unwrap());
+        let (title, body) = text.split_once("\n\n").unwrap();
         assert!(
-            before.starts_with("Support report for store shelf/books, generated at 2026-12-24T12:00:00Z by domicile "),
+            title.starts_with("Support report for store shelf/books, generated at 2026-12-24T12:00:00Z by domicile "),
             "{text}"
         );
         assert!(
-            after.ends_with(
+            body.ends_with(
                 "\nFailed to collect logs of books-2: pod not found\n\n\
                  === logs of books-1 ===\ninvalid value: \"(redacted)\"\n"
             ),
@@ -142,14 +142,14 @@ mod tests {
     }
 
     #[test]
-    fn no_file_is_written_over() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("report.txt");
-        write(&file, "first").unwrap();
-        let refused = write(&file, "second").unwrap_err().to_string();
+    fn never_overwrites_existing_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("report.txt");
+        write_new_file(&file, "first").unwrap();
+        let error = write_new_file(&file, "second").unwrap_err().to_string();
         assert!(
-            refused.ends_with("specify a writable path that does not exist yet"),
-            "{refused}"
+            error.ends_with("specify a writable path that does not exist yet"),
+            "{error}"
         );
         assert_eq!(std::fs::read_to_string(&file).unwrap(), "first");
     }

@@ -7,7 +7,7 @@
 
 /// Runs in the application database. Only two string settings are included, because only those are
 /// certain to be set by Domicile. Settings of the querying session are excluded.
-pub const QUERY: &str = "SELECT json_build_object( \
+pub const DIAGNOSTICS_SQL: &str = "SELECT json_build_object( \
     'version', current_setting('server_version'), \
     'started', pg_postmaster_start_time()::timestamp(0), \
     'settingsOtherThanDefault', (SELECT coalesce(json_object_agg(name, \

@@ -13,8 +13,8 @@ use tokio::io::AsyncWriteExt as _;
 use crate::cli::gateway_session::GatewaySession;
 
 /// Downloads the API path `path` to a new file, and returns the number of bytes.
-pub async fn fetch(gateway: &GatewaySession, path: &str, file: &Path) -> anyhow::Result<u64> {
-    let place = file.display();
+pub async fn save_to_file(gateway: &GatewaySession, path: &str, file: &Path) -> anyhow::Result<u64> {
+    let file_name = file.display();
     // Create the file first, because the gateway serves an export only once.
     let mut out = OpenOptions::new()
         .write(true)
@@ -23,29 +23,29 @@ pub async fn fetch(gateway: &GatewaySession, path: &str, file: &Path) -> anyhow:
         .open(file)
         .await
         .with_context(|| {
-            format!("failed to create {place}; specify a writable path that does not exist yet")
+            format!("failed to create {file_name}; specify a writable path that does not exist yet")
         })?;
-    let saved = async { save(gateway.ask(Method::GET, path).await?, &mut out).await };
-    let saved = saved.await;
-    if saved.is_err() {
+    let result = async { write_body(gateway.call(Method::GET, path).await?, &mut out).await };
+    let result = result.await;
+    if result.is_err() {
         let _ = tokio::fs::remove_file(file).await;
     }
-    saved
+    result
 }
 
-async fn save(mut answer: Response, out: &mut tokio::fs::File) -> anyhow::Result<u64> {
+async fn write_body(mut response: Response, out: &mut tokio::fs::File) -> anyhow::Result<u64> {
     let mut bytes = 0;
-    let broken = "the download was interrupted; run the command again";
-    while let Some(some) = answer
+    let interrupted_message = "the download was interrupted; run the command again";
+    while let Some(chunk) = response
         .chunk()
         .await
         .map_err(reqwest::Error::without_url)
-        .context(broken)?
+        .context(interrupted_message)?
     {
-        out.write_all(&some)
+        out.write_all(&chunk)
             .await
             .context("failed to write the output file")?;
-        bytes += some.len() as u64;
+        bytes += chunk.len() as u64;
     }
     // Sync now, because the gateway deletes the export as soon as the connection closes.
     out.sync_all()

@@ -7,7 +7,7 @@ use domicile_ledger::evidence_labels::{has_fields, format_inline, label, sorted_
 use serde_json::{Map, Value};
 
 /// The keys of objects that hold a count per table, topic or key pattern.
-const COUNTS: [&str; 8] = [
+const COUNT_KEYS: [&str; 8] = [
     "rows",
     "keys",
     "messages",
@@ -19,14 +19,14 @@ const COUNTS: [&str; 8] = [
 ];
 
 /// Returns one line per entry. Nested entries are indented.
-pub(super) fn lines(evidence: &Map<String, Value>) -> Vec<String> {
+pub(super) fn render(evidence: &Map<String, Value>) -> Vec<String> {
     sorted_fields(evidence)
         .into_iter()
-        .flat_map(|(key, value)| field(key, value))
+        .flat_map(|(key, value)| render_field(key, value))
         .collect()
 }
 
-fn field(key: &str, value: &Value) -> Vec<String> {
+fn render_field(key: &str, value: &Value) -> Vec<String> {
     let title = label(key, value);
     if let Some(time) = format_unix_time(key, value) {
         return vec![format!("{title}: {time}")];
@@ -34,17 +34,17 @@ fn field(key: &str, value: &Value) -> Vec<String> {
     match value {
         // A worker keeps only the first and the last erasure of a step.
         Value::Array(erasures) if key == "erased" => match erasures.as_slice() {
-            [only] => field(key, only),
+            [only] => render_field(key, only),
             [Value::Object(first), Value::Object(last)] => [
-                block("first erasure", &lines(first)),
-                block("last erasure", &lines(last)),
+                render_block("first erasure", &render(first)),
+                render_block("last erasure", &render(last)),
             ]
             .concat(),
-            _ => entry(&title, value),
+            _ => render_value(&title, value),
         },
-        Value::Object(fields) if has_fields(key) => block(&title, &lines(fields)),
+        Value::Object(fields) if has_fields(key) => render_block(&title, &render(fields)),
         Value::Object(counts)
-            if COUNTS.contains(&key)
+            if COUNT_KEYS.contains(&key)
                 && !counts.is_empty()
                 && counts.values().all(Value::is_u64) =>
         {
@@ -54,12 +54,12 @@ fn field(key: &str, value: &Value) -> Vec<String> {
                 .collect();
             vec![format!("{title}: {}", counts.join(", "))]
         }
-        _ => entry(&title, value),
+        _ => render_value(&title, value),
     }
 }
 
 /// Renders any value under `name`.
-fn entry(name: &str, value: &Value) -> Vec<String> {
+fn render_value(name: &str, value: &Value) -> Vec<String> {
     if let Some(text) = format_inline(value) {
         return vec![format!("{name}: {text}")];
     }
@@ -67,13 +67,13 @@ fn entry(name: &str, value: &Value) -> Vec<String> {
         .as_object()
         .into_iter()
         .flatten()
-        .flat_map(|(name, member)| entry(name, member));
+        .flat_map(|(name, member)| render_value(name, member));
     let items = value.as_array().into_iter().flatten().zip(1_usize..);
-    let items = items.flat_map(|(item, number)| entry(&number.to_string(), item));
-    block(name, &members.chain(items).collect::<Vec<_>>())
+    let items = items.flat_map(|(item, number)| render_value(&number.to_string(), item));
+    render_block(name, &members.chain(items).collect::<Vec<_>>())
 }
 
-fn block(title: &str, body: &[String]) -> Vec<String> {
+fn render_block(title: &str, body: &[String]) -> Vec<String> {
     if body.is_empty() {
         return vec![format!("{title}: none")];
     }
@@ -86,19 +86,19 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn render(evidence: &Value) -> Vec<String> {
-        lines(evidence.as_object().unwrap())
+    fn render_object(evidence: &Value) -> Vec<String> {
+        render(evidence.as_object().unwrap())
     }
 
     #[test]
-    fn an_erasure_is_followed_by_its_verification() {
+    fn erasure_is_followed_by_its_verification() {
         let evidence = json!({
             "erased": [{ "erasedAt": "2027-01-01T00:00:01.5Z", "position": "0/1", "rows": { "customer": 1, "orderItems": 5 } }],
             "found": true,
             "probed": { "readAt": "2027-01-01T00:00:02Z", "replicas": { "awayOrBehind": 0, "haveIt": 2 }, "standbys": ["a", "b"] },
         });
         assert_eq!(
-            render(&evidence),
+            render_object(&evidence),
             [
                 "data found: yes",
                 "erasure:",
@@ -120,7 +120,7 @@ mod tests {
         let evidence =
             json!({ "rows": { "showIt": 1 }, "standbys": { "awayOrBehind": 0, "showIt": 2 } });
         assert_eq!(
-            render(&evidence),
+            render_object(&evidence),
             [
                 "rows: 1 in showIt",
                 "standbys:",
@@ -135,7 +135,7 @@ mod tests {
         let evidence =
             json!({ "counted": { "snapshotDone": 1_798_289_633 }, "position": [1_798_289_633, 3] });
         assert_eq!(
-            render(&evidence),
+            render_object(&evidence),
             [
                 "oplog timestamp: 2026-12-26 12:53:53 UTC, increment 3",
                 "server statistics at the time of the erasure:",
@@ -148,7 +148,7 @@ mod tests {
     fn repeated_erasures_are_listed_separately() {
         let evidence = json!({ "erased": [{ "unanswered": true }, { "found": false, "keys": { "session:*": 0 } }] });
         assert_eq!(
-            render(&evidence),
+            render_object(&evidence),
             [
                 "first erasure:",
                 "  response from the target was lost: yes",
@@ -157,7 +157,7 @@ mod tests {
                 "  keys: 0 in session:*"
             ]
         );
-        assert_eq!(render(&json!({ "erased": [] })), ["erasure: none"]);
+        assert_eq!(render_object(&json!({ "erased": [] })), ["erasure: none"]);
     }
 
     #[test]
@@ -166,7 +166,7 @@ mod tests {
             "emptyList": [], "nextCheck": null, "perShard": { "euWest": [{ "lagBytes": 3 }, [1, 2]] }, "probeURL": "x", "rows": "many",
         });
         assert_eq!(
-            render(&evidence),
+            render_object(&evidence),
             [
                 "rows: many",
                 "empty list: none",

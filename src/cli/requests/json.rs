@@ -7,16 +7,16 @@ use std::path::Path;
 use kube::ResourceExt as _;
 use serde_json::{Value, json};
 
-use super::{Picture, table, troubles};
+use super::{RequestsSnapshot, table, unhealthy_conditions};
 use domicile_rights::gateway::answers::{Request, Step, Tally, TargetTally};
 
 /// Returns one summary per workflow.
-pub(super) fn list(pictures: &[Picture]) -> Value {
-    let items = pictures.iter().map(|picture| {
-        let [open, in_review, failing, late] = table::numbers(picture);
+pub(super) fn list(snapshots: &[RequestsSnapshot]) -> Value {
+    let items = snapshots.iter().map(|snapshot| {
+        let [open, in_review, failing, late] = table::summary_counts(snapshot);
         json!({
-            "namespace": picture.workflow.namespace(), "name": picture.workflow.name_any(),
-            "open": open, "inReview": in_review, "failing": failing, "late": late, "message": table::first_reason(picture),
+            "namespace": snapshot.workflow.namespace(), "name": snapshot.workflow.name_any(),
+            "open": open, "inReview": in_review, "failing": failing, "late": late, "message": table::main_problem(snapshot),
         })
     });
     let items: Vec<Value> = items.collect();
@@ -25,17 +25,17 @@ pub(super) fn list(pictures: &[Picture]) -> Value {
 
 /// Returns the requests of one workflow. If no gateway responds, `counts` is null and `backlog` has
 /// the numbers from the workflow's status.
-pub(super) fn workflow(picture: &Picture) -> Value {
-    let workflow = &picture.workflow;
+pub(super) fn workflow(snapshot: &RequestsSnapshot) -> Value {
+    let workflow = &snapshot.workflow;
     let backlog = workflow
         .status
         .as_ref()
         .and_then(|status| status.backlog.as_ref());
-    let backlog = backlog.filter(|_| picture.counts.is_err()).map(|backlog| {
+    let backlog = backlog.filter(|_| snapshot.counts.is_err()).map(|backlog| {
         let nearest = backlog.nearest_deadline.as_ref().map(|at| at.0);
         json!({ "open": backlog.open, "nearestDeadline": nearest, "projectedLate": backlog.projected_late })
     });
-    let conditions = troubles(workflow).into_iter();
+    let conditions = unhealthy_conditions(workflow).into_iter();
     let conditions = conditions.map(
         |(kind, status, message)| json!({ "type": kind, "status": status, "message": message }),
     );
@@ -44,16 +44,16 @@ pub(super) fn workflow(picture: &Picture) -> Value {
         "namespace": workflow.namespace(),
         "name": workflow.name_any(),
         "ledgerStore": workflow.spec.ledger_ref.name,
-        "counts": picture.counts.as_ref().ok().map(counts),
-        "gatewayError": picture.counts.as_ref().err(),
+        "counts": snapshot.counts.as_ref().ok().map(counts_json),
+        "gatewayError": snapshot.counts.as_ref().err(),
         "backlog": backlog,
         "conditions": conditions,
     })
 }
 
-fn counts(tally: &Tally) -> Value {
-    let targets: Vec<Value> = tally.targets.iter().map(target).collect();
-    let findings = tally.findings.iter().map(|finding| {
+fn counts_json(counts: &Tally) -> Value {
+    let targets: Vec<Value> = counts.targets.iter().map(target_json).collect();
+    let findings = counts.findings.iter().map(|finding| {
         json!({
             "target": finding.target, "region": finding.region, "weight": finding.weight, "about": finding.about, "detail": finding.detail,
             "accepted": finding.accepted,
@@ -61,19 +61,19 @@ fn counts(tally: &Tally) -> Value {
     });
     let findings: Vec<Value> = findings.collect();
     json!({
-        "open": tally.open,
-        "nearestDeadline": tally.nearest_deadline,
-        "states": tally.requests,
-        "endedLastDay": tally.ended,
+        "open": counts.open,
+        "nearestDeadline": counts.nearest_deadline,
+        "states": counts.requests,
+        "endedLastDay": counts.ended,
         "targets": targets,
         "needsAction": {
-            "omissions": tally.held, "noMatch": tally.awaiting_no_match_review(), "manual": tally.awaiting_manual_execution(), "delivery": tally.count_in_state("ready"),
+            "omissions": counts.held, "noMatch": counts.awaiting_no_match_review(), "manual": counts.awaiting_manual_execution(), "delivery": counts.count_in_state("ready"),
         },
         "findings": findings,
     })
 }
 
-fn target(target: &TargetTally) -> Value {
+fn target_json(target: &TargetTally) -> Value {
     json!({
         "target": target.target,
         "exports": target.exports,
@@ -96,7 +96,7 @@ pub(super) fn request(request: &Request) -> Value {
     let decision = decision.map(
         |decision| json!({ "by": decision.by, "at": decision.at, "outcome": decision.outcome }),
     );
-    let steps: Vec<Value> = request.steps.iter().map(step).collect();
+    let steps: Vec<Value> = request.steps.iter().map(step_json).collect();
     json!({
         "id": request.id,
         "kind": request.kind,
@@ -112,7 +112,7 @@ pub(super) fn request(request: &Request) -> Value {
     })
 }
 
-fn step(step: &Step) -> Value {
+fn step_json(step: &Step) -> Value {
     json!({
         "target": step.target,
         "state": step.state,

@@ -3,8 +3,8 @@
 use super::*;
 use serde_json::{Value, json};
 
-fn picture(name: &str, counts: Result<Value, &str>) -> Picture {
-    Picture {
+fn snapshot(name: &str, counts: Result<Value, &str>) -> RequestsSnapshot {
+    RequestsSnapshot {
         workflow: serde_json::from_value(json!({
             "apiVersion": "domicile.dev/v1alpha1", "kind": "RightsWorkflow",
             "metadata": { "name": name, "namespace": "records" },
@@ -33,41 +33,41 @@ fn now() -> Timestamp {
 }
 
 /// Returns counts as a gateway of an earlier release reports them.
-fn earlier() -> Value {
+fn legacy_counts() -> Value {
     json!({
         "at": "2027-01-28T00:00:00Z", "open": 12, "nearestDeadline": "2027-02-01T00:00:00Z",
         "requests": [{ "state": "open", "count": 12, "overdue": 0, "withinDay": 1, "withinWeek": 3, "withinMonth": 9 }],
-        "targets": [target("accounts", &json!({}))],
+        "targets": [target_counts("accounts", &json!({}))],
     })
 }
 
-fn target(name: &str, more: &Value) -> Value {
+fn target_counts(name: &str, overrides: &Value) -> Value {
     let mut target = json!({ "target": name, "regions": ["us-west"], "parked": 1, "ready": 2, "leased": 3, "waiting": 4,
         "settling": 5, "done": 6, "failing": 4, "raised": 1, "overdue": 0 });
-    let more = more.as_object().unwrap().clone();
-    target.as_object_mut().unwrap().extend(more);
+    let overrides = overrides.as_object().unwrap().clone();
+    target.as_object_mut().unwrap().extend(overrides);
     target
 }
 
 /// Returns the counts of a workflow with failing, blocked and removed targets.
-fn stuck() -> Value {
-    let mut counts = earlier();
+fn failing_counts() -> Value {
+    let mut counts = legacy_counts();
     counts["requests"].as_array_mut().unwrap().push(
         json!({ "state": "in-review", "count": 2, "overdue": 0, "withinDay": 0, "withinWeek": 0, "withinMonth": 2 }),
     );
     counts["ended"] =
         json!([{ "state": "closed", "count": 30 }, { "state": "nobody-found", "count": 4 }]);
     counts["targets"] = json!([
-        target(
+        target_counts(
             "library",
             &json!({ "nextTry": "2027-01-28T00:04:00Z",
             "lastFailure": { "reason": "refused", "detail": "loan refers to patron: list loan" } })
         ),
-        target(
+        target_counts(
             "archive",
             &json!({ "heldUp": { "reason": "missing", "detail": "there is no table reader" } })
         ),
-        target(
+        target_counts(
             "oldcache",
             &json!({ "retired": true, "heldUp": { "reason": "retired", "detail": "gone" } })
         ),
@@ -78,12 +78,12 @@ fn stuck() -> Value {
 }
 
 #[test]
-fn what_the_gateway_counts_is_shown_by_state_and_target() {
-    let text = render(&picture("consumers", Ok(earlier())), now());
-    let line = |begin: &str| {
-        let found = text.lines().find(|l| l.trim_start().starts_with(begin));
-        let words: Vec<_> = found.unwrap().split_whitespace().skip(1).collect();
-        words.join(" ")
+fn shows_counts_by_state_and_target() {
+    let text = render(&snapshot("consumers", Ok(legacy_counts())), now());
+    let line = |prefix: &str| {
+        let matching = text.lines().find(|l| l.trim_start().starts_with(prefix));
+        let cells: Vec<_> = matching.unwrap().split_whitespace().skip(1).collect();
+        cells.join(" ")
     };
     assert_eq!(
         line("open  "),
@@ -102,8 +102,8 @@ fn what_the_gateway_counts_is_shown_by_state_and_target() {
 }
 
 #[test]
-fn whoever_looks_sees_what_is_wrong_and_who_must_act() {
-    let text = render(&picture("consumers", Ok(stuck())), now());
+fn shows_target_failures_and_required_actions() {
+    let text = render(&snapshot("consumers", Ok(failing_counts())), now());
     for line in [
         "ended    30 closed, 4 nobody-found (in the last 24 hours)",
         "target library is failing for 4 request(s): loan refers to patron: list loan (error category: refused; next retry in 4 minutes)",
@@ -118,19 +118,19 @@ fn whoever_looks_sees_what_is_wrong_and_who_must_act() {
 }
 
 #[test]
-fn what_waits_for_a_person_says_what_to_do_with_it() {
-    let mut counts = earlier();
+fn lists_requests_that_need_manual_action() {
+    let mut counts = legacy_counts();
     let state = |state: &str, count: u64| json!({ "state": state, "count": count, "overdue": 0, "withinDay": 0, "withinWeek": 0, "withinMonth": 0 });
     counts["requests"] = json!([state("in-review", 5), state("ready", 2)]);
-    let other = |kind: &str, state: &str, count: u64| json!({ "kind": kind, "state": state, "count": count, "overdue": 0 });
+    let by_kind = |kind: &str, state: &str, count: u64| json!({ "kind": kind, "state": state, "count": count, "overdue": 0 });
     counts["others"] = json!([
-        other("access", "in-review", 1),
-        other("access", "ready", 2),
-        other("correction", "in-review", 2),
-        other("opt-out", "in-review", 1),
+        by_kind("access", "in-review", 1),
+        by_kind("access", "ready", 2),
+        by_kind("correction", "in-review", 2),
+        by_kind("opt-out", "in-review", 1),
     ]);
-    counts["targets"] = json!([target("accounts", &json!({ "exports": true }))]);
-    let text = render(&picture("consumers", Ok(counts)), now());
+    counts["targets"] = json!([target_counts("accounts", &json!({ "exports": true }))]);
+    let text = render(&snapshot("consumers", Ok(counts)), now());
     for line in [
         "in review (2): no target had data",
         "manual action needed (3): corrections and opt-outs",
@@ -142,17 +142,17 @@ fn what_waits_for_a_person_says_what_to_do_with_it() {
 }
 
 #[test]
-fn text_of_others_stays_text_and_is_no_command() {
-    let mut counts = stuck();
-    let forged = "a\u{1b}[2Jb\nReady=True\u{202e}c";
-    counts["targets"][0]["lastFailure"]["detail"] = json!(forged);
-    counts["targets"][1]["heldUp"]["detail"] = json!(forged);
+fn sanitizes_untrusted_text_and_omits_unsafe_command() {
+    let mut counts = failing_counts();
+    let malicious = "a\u{1b}[2Jb\nReady=True\u{202e}c";
+    counts["targets"][0]["lastFailure"]["detail"] = json!(malicious);
+    counts["targets"][1]["heldUp"]["detail"] = json!(malicious);
     counts["targets"][2]["target"] = json!("x; reboot");
-    let all = [
-        render(&picture("consumers", Ok(counts.clone())), now()),
-        table::render(&[picture("consumers", Ok(counts))], None),
+    let outputs = [
+        render(&snapshot("consumers", Ok(counts.clone())), now()),
+        table::render(&[snapshot("consumers", Ok(counts))], None),
     ];
-    for text in all {
+    for text in outputs {
         assert!(!text.contains(['\u{1b}', '\u{202e}']), "{text:?}");
         assert!(text.contains("[2Jb Ready=True"), "{text}");
         assert!(!text.contains("curl"), "{text}");
@@ -160,9 +160,9 @@ fn text_of_others_stays_text_and_is_no_command() {
 }
 
 #[test]
-fn without_a_gateway_the_status_speaks() {
+fn falls_back_to_status_without_gateway() {
     let text = render(
-        &picture("consumers", Err("you may not use pods/proxy here")),
+        &snapshot("consumers", Err("you may not use pods/proxy here")),
         now(),
     );
     assert!(
@@ -177,15 +177,15 @@ fn without_a_gateway_the_status_speaks() {
 }
 
 #[test]
-fn all_workflows_are_a_table_with_the_first_reason() {
-    let mut well = picture("well", Ok(earlier()));
-    well.workflow.status = None;
-    let mut stalled = picture("stalled", Err("no gateway runs"));
+fn lists_workflows_with_main_problem() {
+    let mut healthy = snapshot("well", Ok(legacy_counts()));
+    healthy.workflow.status = None;
+    let mut stalled = snapshot("stalled", Err("no gateway runs"));
     let conditions = &mut stalled.workflow.status.as_mut().unwrap().conditions;
     conditions[0].status = "False".to_owned();
     conditions[0].message = "its keys are lost".to_owned();
-    let all = [well, picture("stuck", Ok(stuck())), stalled];
-    let text = table::render(&all, Some("records"));
+    let snapshots = [healthy, snapshot("stuck", Ok(failing_counts())), stalled];
+    let text = table::render(&snapshots, Some("records"));
     let rows: Vec<String> = text
         .lines()
         .map(|l| l.split_whitespace().collect::<Vec<_>>().join(" "))
@@ -199,14 +199,14 @@ fn all_workflows_are_a_table_with_the_first_reason() {
             "stalled 7 ? ? 2 its keys are lost",
         ]
     );
-    assert!(table::render(&all, None).contains("\nrecords/well "));
+    assert!(table::render(&snapshots, None).contains("\nrecords/well "));
     assert!(table::render(&[], Some("records")).contains("use -A to list all namespaces"));
 }
 
 #[test]
-fn a_deadline_that_has_passed_says_so() {
+fn formats_past_and_future_deadlines() {
     let at = |text: &str| Some(text.parse().unwrap());
-    for (at, said) in [
+    for (at, expected) in [
         (None, "none"),
         (
             at("2027-01-27T12:00:00Z"),
@@ -217,12 +217,12 @@ fn a_deadline_that_has_passed_says_so() {
             "2027-01-28 00:30 UTC (in 30 minutes)",
         ),
     ] {
-        assert_eq!(deadline(at, now()), said);
+        assert_eq!(format_deadline(at, now()), expected);
     }
 }
 
 #[test]
-fn a_request_is_shown_with_its_proof() {
+fn shows_request_with_evidence() {
     let request = json!({
         "id": "019b2f0e-6c3a-7d10-8a55-2f7f6a1f3c11", "kind": "deletion", "state": "open", "regimes": ["us-ca-ccpa", "us-va"],
         "channel": "api", "receivedAt": "2027-01-01T00:00:00Z", "answerBy": "2027-02-01T00:00:00Z",
@@ -282,7 +282,7 @@ fn a_request_is_shown_with_its_proof() {
 }
 
 #[test]
-fn possible_secrets_in_an_export_are_a_warning() {
+fn warns_about_possible_secrets_in_export() {
     let request = json!({
         "id": "019b2f0e-6c3a-7d10-8a55-2f7f6a1f3c11", "kind": "access", "state": "ready", "regimes": ["eu-gdpr"], "channel": "api",
         "receivedAt": "2027-01-01T00:00:00Z", "answerBy": "2027-02-01T00:00:00Z",
@@ -307,8 +307,8 @@ fn possible_secrets_in_an_export_are_a_warning() {
 }
 
 #[test]
-fn json_of_a_workflow_has_the_gateway_counts_or_the_status_backlog() {
-    let document = json::workflow(&picture("consumers", Ok(stuck())));
+fn workflow_json_has_gateway_counts_or_status_backlog() {
+    let document = json::workflow(&snapshot("consumers", Ok(failing_counts())));
     let counts = &document["counts"];
     assert_eq!(
         (&counts["open"], &counts["nearestDeadline"]),
@@ -322,7 +322,7 @@ fn json_of_a_workflow_has_the_gateway_counts_or_the_status_backlog() {
         json!({ "omissions": 0, "noMatch": 2, "manual": 0, "delivery": 0 })
     );
     assert_eq!(document["conditions"][0]["type"], "DeadlinesFeasible");
-    let document = json::workflow(&picture("consumers", Err("forbidden")));
+    let document = json::workflow(&snapshot("consumers", Err("forbidden")));
     assert!(document["counts"].is_null() && document["gatewayError"] == "forbidden");
     assert_eq!(
         document["backlog"],
@@ -331,9 +331,9 @@ fn json_of_a_workflow_has_the_gateway_counts_or_the_status_backlog() {
 }
 
 #[test]
-fn json_of_the_list_has_null_for_unknown_counts() {
+fn list_json_has_null_for_unknown_counts() {
     assert_eq!(
-        json::list(&[picture("consumers", Err("forbidden"))]),
+        json::list(&[snapshot("consumers", Err("forbidden"))]),
         json!({ "items": [{
             "namespace": "records", "name": "consumers", "open": 7, "inReview": null, "failing": null, "late": 2,
             "message": "2 requests are late",

@@ -1,6 +1,6 @@
 //! Tests how an auditor reads the audit log at the desk, downloads it, and verifies it offline.
 
-use domicile::cli::attest::{Verify, verify};
+use domicile::cli::attest::{VerifyArgs, verify};
 use domicile::desk::visitor::{Permissions, User};
 use domicile::ledger::RequestAction;
 use domicile::ledger::acts::{Refusal, RefusalReason};
@@ -55,9 +55,9 @@ async fn an_auditor_takes_the_record_away_and_checks_it() {
         let check = |text: &str| {
             std::fs::write(&place, text).unwrap();
             let file = place.clone();
-            verify(&Verify {
+            verify(&VerifyArgs {
                 file,
-                ..Verify::default()
+                ..VerifyArgs::default()
             })
             .map_err(|e| format!("{e:#}"))
         };

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use domicile::cli::file::filing::{self, Answer, Terms};
+use domicile::cli::file::filing::{self, GatewayResponse, SubmitOptions};
 use domicile::ledger::model::PrivacyRequestKind;
 use domicile::table::settings::{WorkflowContext, ImportSettings};
 use domicile::table::{ParsedSpreadsheet, results, parse_spreadsheet};
@@ -18,23 +18,23 @@ pub(super) async fn file(
     client: client::Client,
     facts: &WorkflowContext,
     answers_get_lost: bool,
-) -> filing::Filed {
+) -> filing::SubmissionReport {
     let client = Mutex::new(client);
     let lost = AtomicBool::new(!answers_get_lost);
     let send = async |body: &Value| {
         let answer = client.lock().await.post("/v1/requests/bulk", body).await;
         anyhow::ensure!(lost.swap(true, Ordering::Relaxed), "the connection broke");
-        Ok(Answer {
+        Ok(GatewayResponse {
             status: answer.status,
             retry_after: None,
             body: answer.body,
         })
     };
-    let terms = Terms {
+    let terms = SubmitOptions {
         channel: "operator",
         laws: &facts.regimes,
     };
-    filing::file(&table.requests(), &terms, send, &CancellationToken::new()).await
+    filing::submit_all(&table.requests(), &terms, send, &CancellationToken::new()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,29 +4,29 @@ use serde_json::{Value, json};
 
 use super::*;
 
-fn scene(status: &Value) -> Scene {
+fn drill_state(status: &Value) -> DrillState {
     let drill = json!({
         "apiVersion": "domicile.dev/v1alpha1", "kind": "FailoverDrill",
         "metadata": { "name": "first", "namespace": "records" },
         "spec": { "storeRef": { "name": "consumers" } },
         "status": status,
     });
-    Scene {
+    DrillState {
         drill: serde_json::from_value(drill).unwrap(),
         primary: Some("consumers-1".into()),
-        client: None,
-        trouble: None,
-        ending: false,
-        overdue: false,
+        progress: None,
+        progress_error: None,
+        stopping: false,
+        reconcile_overdue: false,
     }
 }
 
-fn shown(scene: &Scene) -> Vec<String> {
-    facts(scene).iter().map(Fact::line).collect()
+fn rendered_lines(state: &DrillState) -> Vec<String> {
+    progress_lines(state).iter().map(StatusLine::render).collect()
 }
 
 /// Returns five seconds at a target rate of 20 commits per second, with an outage in the middle.
-fn progress() -> Progress {
+fn sample_progress() -> Progress {
     let second = |acknowledged, slowest_millis| Second {
         acknowledged,
         slowest_millis,
@@ -50,34 +50,34 @@ fn progress() -> Progress {
 }
 
 #[test]
-fn one_sees_what_it_waits_for() {
-    let mut new = scene(&Value::Null);
+fn shows_why_drill_has_not_started() {
+    let mut created = drill_state(&Value::Null);
     assert_eq!(
-        shown(&new),
+        rendered_lines(&created),
         ["  status    FailoverDrill created; waiting for the operator"]
     );
-    new.overdue = true;
+    created.reconcile_overdue = true;
     assert_eq!(
-        shown(&new),
+        rendered_lines(&created),
         [
             "  status    the operator has not picked up the drill: check that it is running and has the same version as this CLI"
         ]
     );
-    let waits = scene(&json!({ "phase": "Waiting", "message": "consumers-3 is not ready" }));
-    assert_eq!(shown(&waits), ["  waiting   consumers-3 is not ready"]);
-    assert!(!has_begun(&new.drill) && !has_begun(&waits.drill));
+    let waiting = drill_state(&json!({ "phase": "Waiting", "message": "consumers-3 is not ready" }));
+    assert_eq!(rendered_lines(&waiting), ["  waiting   consumers-3 is not ready"]);
+    assert!(!has_started(&created.drill) && !has_started(&waiting.drill));
 }
 
 #[test]
-fn one_sees_fault_successor_gap_and_commits() {
-    let mut broken = scene(&json!({
+fn shows_fault_new_primary_downtime_and_commits() {
+    let mut state = drill_state(&json!({
         "phase": "Broken", "expected": "consumers-2 takes over",
         "broken": "consumers-1", "brokenAt": "2026-12-01T03:04:05.120000Z",
     }));
-    broken.client = Some(progress());
-    assert!(has_begun(&broken.drill));
+    state.progress = Some(sample_progress());
+    assert!(has_started(&state.drill));
     assert_eq!(
-        shown(&broken),
+        rendered_lines(&state),
         [
             "  status    fault injected; waiting for the store to recover",
             "  expected  consumers-2 takes over",
@@ -88,11 +88,11 @@ fn one_sees_fault_successor_gap_and_commits() {
             "  downtime  0.41 s without an acknowledged commit",
         ]
     );
-    broken.primary = Some("consumers-2".into());
-    broken.ending = true;
-    broken.client = None;
-    broken.trouble = Some("you may not".into());
-    let lines = shown(&broken);
+    state.primary = Some("consumers-2".into());
+    state.stopping = true;
+    state.progress = None;
+    state.progress_error = Some("you may not".into());
+    let lines = rendered_lines(&state);
     assert_eq!(
         lines[1],
         "            stopping the drill and cleaning up; press Ctrl-C again to exit without waiting"
@@ -103,31 +103,31 @@ fn one_sees_fault_successor_gap_and_commits() {
         "  commits   live data is unavailable: you may not"
     );
     // The downtime keeps growing while no commit is acknowledged.
-    let silent = Progress {
+    let stalled = Progress {
         silent_millis: Some(2050),
-        ..progress()
+        ..sample_progress()
     };
     assert_eq!(
-        load(&silent, 20)[2].text,
+        load_lines(&stalled, 20)[2].text,
         "2.05 s without an acknowledged commit"
     );
 }
 
 #[test]
-fn the_verdict_comes_first_with_its_reason() {
-    let mut over = scene(&json!({
+fn result_starts_with_verdict_and_reason() {
+    let mut finished = drill_state(&json!({
         "phase": "Ended", "verdict": "Failed", "message": "2 acknowledged commits are lost",
         "expected": "consumers-2 takes over", "broken": "consumers-1", "brokenAt": "2026-12-01T03:04:05.120000Z",
         "measured": { "gapMillis": 1412, "acknowledged": 1294, "lost": 2, "doubled": 0, "unanswered": 3, "late": 0, "medianMicros": 900,
                       "primary": "consumers-2" },
     }));
-    over.client = Some(progress());
-    let result = result_json(&over.drill);
+    finished.progress = Some(sample_progress());
+    let result = result_json(&finished.drill);
     assert_eq!(result["name"], "first");
     assert_eq!(result["status"]["measured"]["lost"], 2);
-    let verdict = ended(&over.drill).unwrap();
+    let verdict = final_verdict(&finished.drill).unwrap();
     assert_eq!(
-        conclusion(&over, verdict),
+        render_result(&finished, verdict),
         "\
 Failed: 2 acknowledged commits are lost
   expected  consumers-2 takes over
@@ -142,19 +142,19 @@ HTML report: kubectl domicile drill-report first -n records --out report.html
 }
 
 #[test]
-fn where_nothing_was_broken_there_is_little_to_say() {
-    let skipped = scene(
+fn skipped_drill_shows_only_verdict() {
+    let skipped = drill_state(
         &json!({ "phase": "Ended", "verdict": "Skipped", "message": "consumers-3 is not ready" }),
     );
-    let verdict = ended(&skipped.drill).unwrap();
+    let verdict = final_verdict(&skipped.drill).unwrap();
     assert_eq!(
-        conclusion(&skipped, verdict),
+        render_result(&skipped, verdict),
         "\
 Skipped: consumers-3 is not ready
 HTML report: kubectl domicile drill-report first -n records --out report.html
 "
     );
     // A drill has not ended until its resources are removed.
-    let removing = scene(&json!({ "phase": "Removing", "verdict": "Passed" }));
-    assert_eq!(ended(&removing.drill), None);
+    let removing = drill_state(&json!({ "phase": "Removing", "verdict": "Passed" }));
+    assert_eq!(final_verdict(&removing.drill), None);
 }
